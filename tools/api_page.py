@@ -12,6 +12,7 @@ import inspect
 import re
 import textwrap
 from collections.abc import Iterable, Sequence
+from functools import cached_property
 from typing import Any
 
 import drillyard
@@ -119,6 +120,29 @@ trial = asyncio.run(drillyard.Yard().drill("store-lost", restart_dead_members, r
 print(trial.grade.result.value)  # prints: passed
 ```
 """
+CAMPAIGNS = """\
+## Run a campaign
+
+A [campaign](../guides/compare-agents.md) runs many trials and compares operators. Run one with `Yard.campaign`, or
+open stored results with `load_campaign`. `read_tape` returns a trial's events:
+
+```python
+import asyncio
+from pathlib import Path
+
+import drillyard
+
+Path("campaign.toml").write_text('drills = ["store-lost"]\\noperators = ["rules", "none"]')
+asyncio.run(drillyard.Yard().campaign("campaign.toml", "results"))
+
+results = drillyard.load_campaign("results")
+print(results.operators["none"].mean_score)  # prints: 0.0
+print(results.comparisons[0].score.verdict)  # prints: too few trials
+
+trial = drillyard.read_tape(results.trials[0].tape)
+print(trial.events[0].operator, trial.grade.result.value)  # prints: rules passed
+```
+"""
 ERRORS = """\
 ## Handle errors
 
@@ -154,11 +178,21 @@ SECTIONS = {
     HEALTH: ("Report", "Problem", "Cause", "MemberRow"),
     FAULTS: ("InjectedFault", "LoadPlan", "SyncLoad", "LoadResult"),
     DRILLS: ("Yard", "OperatorOptions", "OperatorSession", "ActionResult", "GradedTrial", "Grade"),
+    CAMPAIGNS: (
+        "load_campaign",
+        "read_tape",
+        "CampaignSummary",
+        "OperatorStats",
+        "CampaignTrial",
+        "OperatorComparison",
+        "ScoreComparison",
+    ),
     ERRORS: ("DrillyardError",),
 }
 MEMBER_ACTIONS = ("kill", "stop", "start", "restart", "pause", "resume")
 HIDDEN = {  # class -> attributes that are internal, or aliases kept for compatibility
     "ActionExecutor": {"hands"},
+    "OperatorStats": {"total", "pass_counts_per_drill"},
     "ClusterOptions": {"request"},
     "DrillyardError": {"wrong", "mend"},
     "OperatorSession": {"on_event", "on_record", "is_claimed", "is_contacted", "serve", "record", "notify"},
@@ -194,7 +228,7 @@ def members(owner: type) -> list[tuple[str, Any]]:
     return [
         (name, member)
         for name, member in defined.items()
-        if _is_public(owner, name) and (inspect.isfunction(member) or isinstance(member, property))
+        if _is_public(owner, name) and (inspect.isfunction(member) or isinstance(member, property | cached_property))
     ]
 
 
@@ -252,9 +286,10 @@ def _render_methods(owner: type) -> list[str]:
     for name, member in members(owner):
         if name not in vars(owner) and name not in MEMBER_ACTIONS:
             actions.append(name)
-        elif isinstance(member, property):
-            assert member.fget is not None
-            returned = _format_type(inspect.signature(member.fget).return_annotation)
+        elif isinstance(member, property | cached_property):
+            getter = member.fget if isinstance(member, property) else member.func
+            assert getter is not None
+            returned = _format_type(inspect.signature(getter).return_annotation)
             items.append(_list_item(f"{name}: {returned}", _docstring(member)))
         else:
             items.append(_list_item(_signature(member), _docstring(member)))
@@ -272,7 +307,7 @@ def _attribute_names(owner: type) -> list[str]:
     if issubclass(owner, enum.Enum):
         return [f"{member.name} = {member.value!r}" for member in owner]
     fields = getattr(owner, "__struct_fields__", [field.name for field in _public_fields(owner)])
-    return [*fields, *(name if isinstance(member, property) else f"{name}()" for name, member in members(owner))]
+    return [*fields, *(f"{name}()" if inspect.isfunction(member) else name for name, member in members(owner))]
 
 
 def _old_name_table() -> str:

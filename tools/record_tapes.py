@@ -20,8 +20,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from drillyard.access import OperationContext
+from drillyard.campaigns.drill_check import check
 from drillyard.drills import catalogue
-from drillyard.drills.check import DrillCheckCase, DrillCheckResult, build_check_cases, check
+from drillyard.drills.check import DrillCheckCase, DrillCheckResult, build_check_cases
 from drillyard.drills.grading import Grade
 from drillyard.runtimes.contract import UpRequest
 from drillyard.system.workers import worker_pool

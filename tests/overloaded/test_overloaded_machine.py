@@ -12,7 +12,8 @@ import pytest
 from drillyard import load
 from drillyard.access import OperationContext
 from drillyard.api import ClusterOptions, Yard
-from drillyard.drills.check import build_check_cases, check
+from drillyard.campaigns.drill_check import check
+from drillyard.drills.check import build_check_cases
 from drillyard.drills.grading import GradeResult
 from drillyard.runtimes.contract import UpRequest
 

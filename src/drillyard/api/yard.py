@@ -27,6 +27,8 @@ from drillyard.runtimes.contract import AttachRequest
 from drillyard.runtimes.trial_lock import is_in_trial
 
 if TYPE_CHECKING:  # imported lazily at run time, to keep start-up fast
+    from drillyard.campaigns.records import TrialResult
+    from drillyard.campaigns.summary import CampaignSummary
     from drillyard.conformance.results import ConformanceReport
     from drillyard.drills.replay import Replay
     from drillyard.drills.run import GradedTrial
@@ -164,6 +166,25 @@ class Yard:
         return await run_drill(
             self._scope, TrialRequest(drill, operator, seed, wanted.request(name), tapes, options), hear
         )
+
+    async def campaign(
+        self,
+        file: str | os.PathLike[str],
+        output: str | os.PathLike[str],
+        *,
+        jobs: int | None = None,
+        shard: tuple[int, int] = (1, 1),
+        on_result: Callable[[TrialResult], None] = lambda result: None,
+    ) -> CampaignSummary:
+        """Run or resume the campaign in a campaign file on this machine, as `campaign run` does.
+
+        The results and an HTML report are written to the folder `output`. `jobs` is the number of parallel trials, by
+        default one per core. `shard=(2, 4)` runs only the second of four shards. `on_result` receives the result of
+        each attempt. Raises `Misuse` if the file is invalid or the folder holds incompatible results.
+        """
+        from drillyard.api.campaigns import run_campaign
+
+        return await run_campaign(self.home, Path(file), Path(output), jobs, shard, on_result)
 
     async def replay(
         self,

@@ -9,8 +9,9 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Executor, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from functools import partial
 from pathlib import Path
+
+from msgspec import structs
 
 from drillyard.campaigns.process import run_cancellable_attempt
 from drillyard.campaigns.records import TrialJob
@@ -37,11 +38,15 @@ def available_cores() -> int:
 
 
 @contextmanager
-def open_local_pool(jobs: int) -> Iterator[TrialPool]:
+def open_local_pool(jobs: int, home: Path) -> Iterator[TrialPool]:
     """Yield a pool on this machine. Leaving the block cancels running trials and waits for their clusters to stop."""
     is_over = threading.Event()
+
+    def attempt(job: TrialJob) -> dict[str, str]:
+        return run_cancellable_attempt(structs.replace(job, home=str(home.absolute())), lambda: not is_over.is_set())
+
     with ThreadPoolExecutor(jobs) as executor:
         try:
-            yield TrialPool(executor, partial(run_cancellable_attempt, is_wanted=lambda: not is_over.is_set()), jobs)
+            yield TrialPool(executor, attempt, jobs)
         finally:
             is_over.set()

@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 
+from msgspec import structs
+
+from drillyard.campaigns.campaign_run import describe_incompatibility, is_trial_finished
 from drillyard.campaigns.folder import CampaignFolder, TrialAttempt
-from drillyard.campaigns.records import TrialKey, TrialResult
-from drillyard.campaigns.runner import describe_incompatibility, is_trial_finished
-from drillyard.campaigns.summary import CampaignSummary, Trial, build_campaign_summary
+from drillyard.campaigns.records import TAPE, TrialKey, TrialResult
+from drillyard.campaigns.summary import CampaignSummary, CampaignTrial, build_campaign_summary
 from drillyard.drills.grading import GradeResult
+from drillyard.drills.run import grade_tape
 from drillyard.errors import Misuse
 from drillyard.inputs.limits import short_repr
 
@@ -60,6 +65,21 @@ def _completeness_rank(attempts: Sequence[TrialAttempt]) -> tuple[bool, bool, bo
     return is_counted, is_trial_finished(attempts), bool(attempts)
 
 
-def _trial_from_attempts(attempts: Sequence[TrialAttempt]) -> Trial:
+def _trial_from_attempts(attempts: Sequence[TrialAttempt]) -> CampaignTrial:
     *earlier, last = attempts
-    return Trial(last.result, str(last.path), tuple((attempt.result, str(attempt.path)) for attempt in earlier))
+    return CampaignTrial(
+        _with_score(last), str(last.path), tuple((attempt.result, str(attempt.path)) for attempt in earlier)
+    )
+
+
+def _with_score(attempt: TrialAttempt) -> TrialResult:
+    """Return the attempt's result. If it was stored without a score, take the score from its tape if possible."""
+    grade = attempt.result.grade
+    if grade.score is not None or grade.result is GradeResult.VOID:
+        return attempt.result
+    with suppress(Misuse):
+        regraded = grade_tape(attempt.path / TAPE).grade
+        grade = replace(grade, score=regraded.score, charges=regraded.charges)
+    return structs.replace(
+        attempt.result, grade=replace(grade, score=0.0) if grade.result is GradeResult.FAILED else grade
+    )

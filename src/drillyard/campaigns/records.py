@@ -98,6 +98,7 @@ class TrialJob(CampaignRecord, frozen=True):
     drill: PlannedDrill
     round: int
     directory: str = ""  # working directory for the operator's program; ignored if the worker has no such directory
+    home: str = ""  # the Drillyard home directory; empty for the worker's default
 
 
 class TokenUsage(CampaignRecord, frozen=True):
@@ -125,5 +126,6 @@ class TrialResult(CampaignRecord, frozen=True):
     wall_s: float = 0.0
     has_tape: bool = True
     is_combined: bool = False
+    is_deterministic: bool = False  # a built-in operator on virtual time, so a retry would have the same result
     error: str = ""  # the error message, if the operator crashed
     format: int = FORMAT

@@ -1,122 +1,52 @@
-"""Runs a campaign's remaining trials concurrently, and retries void (invalid) trials."""
+"""Runs many trials, a limited number at a time, and retries void (invalid) ones.
+
+`campaign run`, `drill run` and `drill check` all use this runner. Each supplies a function that runs one attempt,
+either in this process or on a pool.
+"""
 
 from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Sequence
-from concurrent.futures import Future
-from pathlib import Path
+from collections.abc import Callable, Coroutine, Iterable
+from typing import Any, TypeVar
 
-from msgspec import json
+from drillyard.campaigns.records import MAX_ATTEMPTS
+from drillyard.drills.grading import Grade, GradeResult
 
-from drillyard import __version__
-from drillyard.campaigns.executors import TrialPool
-from drillyard.campaigns.folder import CampaignFolder, TrialAttempt
-from drillyard.campaigns.process import TrialLost
-from drillyard.campaigns.records import MAX_ATTEMPTS, RESULT, CampaignPlan, TrialJob, TrialKey, TrialResult
-from drillyard.campaigns.trial import void_result
-from drillyard.drills.grading import GradeResult
-from drillyard.errors import Misuse, RuntimeRefusal
-from drillyard.inputs.limits import short_repr
-
-# Abort after this many consecutive attempts produce no tape. The machine is then the likely cause, and continuing
-# would use up every trial's retries.
-MAX_CONSECUTIVE_LOST = 5
+Key = TypeVar("Key")
+Result = TypeVar("Result")
 
 
-def is_trial_finished(attempts: Sequence[TrialAttempt]) -> bool:
-    return len(attempts) >= MAX_ATTEMPTS or any(
-        attempt.result.grade.result is not GradeResult.VOID for attempt in attempts
-    )
+def needs_retry(grade: Grade, attempts: int, *, is_deterministic: bool) -> bool:
+    """True if the trial is void, has attempts left, and could have a different result next time."""
+    return grade.result is GradeResult.VOID and attempts < MAX_ATTEMPTS and not is_deterministic
 
 
-def describe_incompatibility(one: TrialResult, other: TrialResult) -> str:
-    """Describe why two results cannot be combined in one report, or return an empty string if they can."""
-    if one.terms != other.terms:
-        return "a different runtime, grading mode or limit"
-    if one.version != other.version:
-        return "a different version of drillyard"
-    if one.key.drill == other.key.drill and (one.suite, one.drill_hash) != (other.suite, other.drill_hash):
-        return f"a different version of the drill {one.key.drill}"
-    if one.key.operator == other.key.operator and one.operator_hash != other.operator_hash:
-        return f"a different command or program for the operator {short_repr(one.key.operator)}"
-    return ""
+async def run_trials(
+    trials: Iterable[Key],
+    attempt: Callable[[Key], Coroutine[Any, Any, Result]],
+    record: Callable[[Key, Result], bool],
+    jobs: int,
+) -> None:
+    """Start the trials in order, at most `jobs` at a time.
 
-
-class CampaignRun:
-    """Runs or resumes a campaign. Create it only while the output folder is locked for the shard.
-
-    Raises Misuse if the folder contains results that are incompatible with the plan.
+    `record` receives each attempt's result, and returns True if the trial is finished. Otherwise the trial goes to the
+    back of the queue. On an error or cancellation, the running attempts are cancelled and awaited.
     """
-
-    def __init__(self, plan: CampaignPlan, keys: Sequence[TrialKey], folder: CampaignFolder, directory: Path) -> None:
-        self._plan = plan
-        self._folder = folder
-        self._directory = directory
-        self._operators = {operator.label: operator for operator in plan.operators}
-        self._drills = {drill.name: drill for drill in plan.drills}
-        self._attempts = folder.read_attempts()
-        self._check_results()
-        self.left = deque(key for key in keys if not is_trial_finished(self._attempts.get(key.id, ())))
-
-    def _check_results(self) -> None:
-        first_drill, first_operator = self._plan.drills[0].name, self._plan.operators[0].label
-        kinds = {
-            (attempt.result.key.operator, attempt.result.key.drill): attempt.result
-            for attempt, *_ in self._attempts.values()
-        }
-        for (operator, drill), result in kinds.items():
-            operator = operator if operator in self._operators else first_operator
-            key = TrialKey(operator=operator, drill=drill if drill in self._drills else first_drill, round=0)
-            if why := describe_incompatibility(result, void_result(self._build_job(key), "")):
-                raise Misuse(
-                    f"{self._folder.path} contains results produced with {why}",
-                    "use a different --output folder or, if an operator has changed, give it a new `label`",
-                )
-
-    def _build_job(self, key: TrialKey) -> TrialJob:
-        return TrialJob(
-            version=__version__,
-            terms=self._plan.terms,
-            operator=self._operators[key.operator],
-            drill=self._drills[key.drill],
-            round=key.round,
-            directory=str(self._directory),
-        )
-
-    async def run(self, pool: TrialPool, on_attempt: Callable[[TrialAttempt, bool], None]) -> None:
-        """Run the remaining trials. Raises RuntimeRefusal if several attempts in a row fail to run.
-
-        `on_attempt` is called with each attempt and a flag that is True if the trial will not be retried.
-        """
-        self._folder.write_plan(self._plan)
-        loop, done = asyncio.get_running_loop(), asyncio.Queue[Future[dict[str, str]]]()
-        running: dict[Future[dict[str, str]], TrialKey] = {}
-        lost = 0
-        try:
-            while self.left or running:
-                while self.left and len(running) < pool.jobs:
-                    key = self.left.popleft()
-                    running[future := pool.executor.submit(pool.attempt, self._build_job(key))] = key
-                    future.add_done_callback(lambda one: loop.call_soon_threadsafe(done.put_nowait, one))
-                future = await done.get()
-                key = running.pop(future)
-                attempts = self._attempts.setdefault(key.id, [])
-                attempts.append(self._folder.add_attempt(key, attempts, self._result_files(future, key)))
-                if not is_trial_finished(attempts):
-                    self.left.append(key)
-                on_attempt(attempts[-1], is_trial_finished(attempts))
-                lost = 0 if attempts[-1].result.has_tape else lost + 1
-                if lost == MAX_CONSECUTIVE_LOST:
-                    problem = f"{lost} trials in a row could not run: {attempts[-1].result.grade.reasons[0]}"
-                    raise RuntimeRefusal(problem, "fix the problem, then run the same command to resume")
-        finally:
-            for future in running:
-                future.cancel()
-
-    def _result_files(self, future: Future[dict[str, str]], key: TrialKey) -> dict[str, str]:
-        try:
-            return future.result()
-        except TrialLost as error:
-            return {RESULT: json.encode(void_result(self._build_job(key), str(error))).decode()}
+    waiting, done = deque(trials), asyncio.Queue[asyncio.Task[Result]]()
+    running: dict[asyncio.Task[Result], Key] = {}
+    try:
+        while waiting or running:
+            while waiting and len(running) < jobs:
+                key = waiting.popleft()
+                running[task := asyncio.create_task(attempt(key))] = key
+                task.add_done_callback(done.put_nowait)
+            task = await done.get()
+            key = running.pop(task)
+            if not record(key, task.result()):
+                waiting.append(key)
+    finally:
+        for task in running:
+            task.cancel()
+        await asyncio.gather(*running, return_exceptions=True)

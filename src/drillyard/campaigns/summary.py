@@ -3,25 +3,33 @@
 from __future__ import annotations
 
 import math
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from itertools import combinations
 from statistics import median, median_low
 
-from drillyard.campaigns import statistics
-from drillyard.campaigns.records import TrialKey, TrialResult
+from drillyard.campaigns.records import TAPE, TrialKey, TrialResult
 from drillyard.drills.grading import GradeResult
-from drillyard.drills.reports.statistics import CONFIDENCE, Campaign, campaign_of
+from drillyard.drills.reports import statistics
+from drillyard.drills.reports.statistics import (
+    BETTER,
+    CONFIDENCE,
+    MIN_DRILLS,
+    TOO_FEW,
+    WORSE,
+    Campaign,
+    GroupKey,
+    ScoreComparison,
+    group_values,
+)
 
 SCORES = ("diagnosis", "mitigation", "safety")
-BETTER, WORSE, TOO_FEW = "better", "worse", "too few trials"
-MIN_DRILLS = 6  # the sign-flip test needs this many non-zero differences to reach p < 0.05
 
 
 @dataclass(frozen=True, slots=True)
-class Trial:
+class CampaignTrial:
     """A trial's final result and output folder. `earlier` holds the same for each void attempt that was retried."""
 
     result: TrialResult
@@ -33,12 +41,9 @@ class Trial:
         return self.result.key
 
     @property
-    def correlation_key(self) -> tuple[str, int]:
-        """A key that groups statistically correlated trials. Normally, all trials of one drill share a key.
-
-        A combined drill is built from a different pair of drills for each seed, so it gets one key per seed.
-        """
-        return self.key.drill, self.key.round if self.result.is_combined else 0
+    def tape(self) -> str | None:
+        """The path of the trial's tape, for `read_tape`. None if the trial could not run."""
+        return f"{self.folder}/{TAPE}" if self.result.has_tape else None
 
     @property
     def is_counted(self) -> bool:
@@ -53,14 +58,14 @@ class Trial:
 class OperatorStats:
     """Statistics for a set of trials by one operator.
 
-    Void (invalid) trials are included in token usage and cost, but excluded from pass rates and times.
+    Void (invalid) trials are included in token usage and cost, but excluded from pass rates, scores and times.
     """
 
-    trials: Sequence[Trial]
+    trials: Sequence[CampaignTrial]
 
     @cached_property
     def total(self) -> Campaign:
-        return campaign_of(trial.result.grade for trial in self.trials)
+        return statistics.summarise_grades([(_group_of(trial), trial.result.grade) for trial in self.trials])
 
     @cached_property
     def by_drill(self) -> dict[str, OperatorStats]:
@@ -79,13 +84,21 @@ class OperatorStats:
 
     @cached_property
     def confidence_interval(self) -> tuple[float, float]:
-        passed = defaultdict(list)
-        for trial in self.trials:
-            if trial.is_counted:
-                passed[trial.correlation_key].append(trial.has_passed)
-        return statistics.pass_rate_interval([(sum(one), len(one)) for one in passed.values()])
+        """The 95 % confidence interval of the pass rate."""
+        return self.total.interval
+
+    @property
+    def mean_score(self) -> float | None:
+        """The mean of the drills' mean scores, or None if there is no valid trial or one of them has no score."""
+        return self.total.mean_score
+
+    @property
+    def score_interval(self) -> tuple[float, float] | None:
+        """The 95 % confidence interval of the mean score."""
+        return self.total.score_interval
 
     def pass_hat_k(self, k: int) -> float | None:
+        """Return the probability that `k` trials of a drill all pass, averaged over the drills."""
         return statistics.pass_hat_k(self.pass_counts_per_drill, k)
 
     def score_counts(self, name: str) -> statistics.Group:
@@ -116,14 +129,18 @@ class OperatorComparison:
     pairs: int
     wins: int  # pairs in which only `operator` passed
     losses: int
-    p: float
+    p: float  # p-value of the difference in pass rates
     has_few_drills: bool  # the operators differ on too few drills for a significant result
     is_by_pairs: bool  # too few drills ran to generalise, so the verdict applies only to those drills
     better_in: tuple[str, ...]  # drills on which `operator` is significantly better, tested individually
     worse_in: tuple[str, ...]
+    # About how many more trials per operator `verdict` needs: 0 if there is one, None if more are unlikely to help.
+    more_trials: int | None
+    score: ScoreComparison | None  # None if there are no pairs or a score is missing
 
     @property
     def verdict(self) -> str:
+        """How the pass rate of `operator` compares: "better", "worse" or "too few trials"."""
         return TOO_FEW if self.p >= 1 - CONFIDENCE else BETTER if self.wins > self.losses else WORSE
 
 
@@ -137,7 +154,7 @@ class CampaignSummary:
     left_out: int = 0  # results ignored because they are duplicated across folders or no longer in the plan
 
     @property
-    def trials(self) -> list[Trial]:
+    def trials(self) -> list[CampaignTrial]:
         return [trial for figures in self.operators.values() for trial in figures.trials]
 
     @cached_property
@@ -161,11 +178,15 @@ class CampaignSummary:
 
 
 def build_campaign_summary(
-    trials: Iterable[Trial], operators: Sequence[str], drills: Sequence[str], missing: Sequence[TrialKey], left_out: int
+    trials: Iterable[CampaignTrial],
+    operators: Sequence[str],
+    drills: Sequence[str],
+    missing: Sequence[TrialKey],
+    left_out: int,
 ) -> CampaignSummary:
     places, own = (
         {drill: place for place, drill in enumerate(drills)},
-        {operator: list[Trial]() for operator in operators},
+        {operator: list[CampaignTrial]() for operator in operators},
     )
     for trial in sorted(trials, key=lambda one: (places[one.key.drill], one.key.round)):
         own[trial.key.operator].append(trial)
@@ -173,29 +194,46 @@ def build_campaign_summary(
 
 
 def compare_operators(operator: str, own: OperatorStats, other: str, others: OperatorStats) -> OperatorComparison:
-    """Compare two operators with a paired sign-flip test.
-
-    Each drill counts as one observation, because its trials are correlated. With fewer than `MIN_DRILLS` drills,
-    each pair of trials counts as an observation instead.
-    """
-    theirs = {(trial.key.drill, trial.key.round): trial.has_passed for trial in others.trials if trial.is_counted}
-    by_drill, by_group = defaultdict(list), Counter[object]()
-    for trial in own.trials:
-        if trial.is_counted and (pair := (trial.key.drill, trial.key.round)) in theirs:
-            by_drill[trial.key.drill].append(difference := trial.has_passed - theirs[pair])
-            by_group[trial.correlation_key] += difference
-    pairs = [difference for found in by_drill.values() for difference in found]
-    sums = {drill: sum(found) for drill, found in by_drill.items()}
-    clear = [one for one, found in by_drill.items() if statistics.sign_flip_p_value(found) * len(sums) < 1 - CONFIDENCE]
+    """Compare two operators' pass rates and mean scores on the trials that are valid for both."""
+    theirs = {(trial.key.drill, trial.key.round): trial for trial in others.trials if trial.is_counted}
+    pairs = [
+        (trial, twin)
+        for trial in own.trials
+        if trial.is_counted and (twin := theirs.get((trial.key.drill, trial.key.round)))
+    ]
+    outcomes = [(_group_of(trial), trial.has_passed - twin.has_passed) for trial, twin in pairs]
+    groups, drills = group_values(outcomes), group_values((GroupKey(key.drill), outcome) for key, outcome in outcomes)
+    clear = {
+        key.drill: sum(found)
+        for key, found in drills.items()
+        if statistics.sign_flip_p_value(found) * len(drills) < 1 - CONFIDENCE
+    }
+    p = statistics.pass_rate_p_value(groups)
     return OperatorComparison(
         operator,
         other,
-        len(pairs),
-        pairs.count(1),
-        pairs.count(-1),
-        statistics.sign_flip_p_value(pairs if len(by_group) < MIN_DRILLS else list(by_group.values())),
-        len(by_group) >= MIN_DRILLS and sum(map(bool, by_group.values())) < MIN_DRILLS,
-        len(by_group) < MIN_DRILLS,
-        tuple(one for one in clear if sums[one] > 0),
-        tuple(one for one in clear if sums[one] < 0),
+        pairs=len(pairs),
+        wins=sum(outcome > 0 for _, outcome in outcomes),
+        losses=sum(outcome < 0 for _, outcome in outcomes),
+        p=p,
+        has_few_drills=sum(sum(group) != 0 for group in groups.values()) < MIN_DRILLS <= len(groups),
+        is_by_pairs=len(groups) < MIN_DRILLS,
+        better_in=tuple(drill for drill, lead in clear.items() if lead > 0),
+        worse_in=tuple(drill for drill, lead in clear.items() if lead < 0),
+        more_trials=0 if p < 1 - CONFIDENCE else statistics.trials_to_pass_rate_verdict(groups),
+        score=_compare_scores(pairs),
     )
+
+
+def _compare_scores(pairs: Sequence[tuple[CampaignTrial, CampaignTrial]]) -> ScoreComparison | None:
+    differences = []
+    for trial, twin in pairs:
+        own, other = trial.result.grade.score, twin.result.grade.score
+        if own is None or other is None:
+            return None
+        differences.append((_group_of(trial), own - other))
+    return statistics.compare_scores(group_values(differences)) if differences else None
+
+
+def _group_of(trial: CampaignTrial) -> GroupKey:
+    return GroupKey(trial.key.drill, trial.result.seed if trial.result.is_combined else None)

@@ -124,7 +124,8 @@ async def run_attempt(job: TrialJob, operator: Operator | None = None) -> dict[s
     with suppress(OSError):
         os.chdir(job.directory)
     check_program_files(job.operator)
-    shared, seed, began = OperationContext.for_home().home, trial_seed(job.drill, job.round), CLOCK.monotonic()
+    shared = OperationContext.for_home(Path(job.home) if job.home else None).home
+    seed, began = trial_seed(job.drill, job.round), CLOCK.monotonic()
     async with _temporary_home(shared / HOMES) as home:
         if job.terms.runtime == VIRTUAL.name and (in_memory := memory_files.private_directory()):
             (home / VIRTUAL.name).symlink_to(in_memory)
@@ -136,7 +137,7 @@ async def run_attempt(job: TrialJob, operator: Operator | None = None) -> dict[s
             options=build_trial_options(job.terms),
         )
         return _build_result_files(
-            job, await run.run_drill(OperationContext.for_home(home), order), CLOCK.monotonic() - began
+            job, order.operator, await run.run_drill(OperationContext.for_home(home), order), CLOCK.monotonic() - began
         )
 
 
@@ -148,7 +149,7 @@ def _prepare_drill(home: Path, drill: PlannedDrill) -> str:
     return str(path)
 
 
-def _build_result_files(job: TrialJob, trial: run.GradedTrial, wall_s: float) -> dict[str, str]:
+def _build_result_files(job: TrialJob, operator: Operator, trial: run.GradedTrial, wall_s: float) -> dict[str, str]:
     output = ""
     with suppress(FileNotFoundError):
         output = trial.tape.with_suffix(run.OUTPUT).read_text("utf-8", "replace")
@@ -160,6 +161,7 @@ def _build_result_files(job: TrialJob, trial: run.GradedTrial, wall_s: float) ->
         usage=parse_usage(output),
         wall_s=round(wall_s, 1),
         has_tape=True,
+        is_deterministic=operator.is_built_in and job.terms.runtime == VIRTUAL.name,
         error=crash.error if (crash := first_event_of_type(trial.events, CrashEvent)) else "",
     )
     files = {

@@ -3,40 +3,31 @@
 Every solution must pass. Every trap (a plausible but wrong repair) and every baseline operator must fail. The correct
 diagnosis and resolution are submitted in all trials, so only the mitigation and safety scores can fail.
 
-Trials run concurrently, each on its own cluster, and stop at the first safety violation. Virtual-time trials run in
-worker processes.
+This module lists the trials and judges their results, and `campaigns.drill_check` runs them.
 """
 
 from __future__ import annotations
 
-import asyncio
-import os
-from collections.abc import Callable, Sequence
-from concurrent.futures import Executor
-from contextlib import nullcontext
+import math
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from itertools import count
-from pathlib import Path
 
-from drillyard.access import OperationContext
 from drillyard.drills import catalogue
 from drillyard.drills.grading import GradeResult
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.states import ABSENT
-from drillyard.drills.run import GradedTrial, build_cluster_request, grade_tape
-from drillyard.drills.scripted import run_script
+from drillyard.drills.run import GradedTrial
 from drillyard.drills.spec.drill import OperatorScript
 from drillyard.drills.spec.look_alikes import retarget_script
+from drillyard.errors import Misuse
+from drillyard.inputs.limits import short_repr
 from drillyard.model.tape import LEFT_OUT, FaultEvent
 from drillyard.operators.builtin import blind, random_actions
 from drillyard.operators.registry import Operate
-from drillyard.runtimes.contract import UpRequest
-from drillyard.runtimes.registry import entry_named
-from drillyard.system.workers import worker_pool
 
 LOOK_ALIKE = "look-alike"
-MAX_ATTEMPTS = 2  # maximum attempts when a trial is void
+ALLOWANCE_MARGIN_S = 2.0  # an allowance may be at most twice the first solution's cost, plus this margin
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,6 +86,29 @@ class DrillCheckResult:
         return any(score is not None and not score.passed for score in (grade.mitigation, grade.safety))
 
 
+@dataclass(frozen=True, slots=True)
+class AllowanceCheck:
+    """A drill's allowance (None if its file has none), and the range in which it must lie."""
+
+    drill: str
+    seed: int | None  # set for a combined drill, whose allowance depends on the seed
+    allowance_s: float | None
+    min_s: float = 0.0  # the cost of the most expensive solution
+    max_s: float = math.inf  # infinite if the first solution did not run or did not pass
+
+    @property
+    def holds(self) -> bool:
+        return self.allowance_s is None or self.min_s <= self.allowance_s <= self.max_s
+
+    @property
+    def suggested_s(self) -> float | None:
+        """A round value in the middle of the range, which leaves room for other seeds. None if no value fits."""
+        middle = (self.min_s + self.max_s) / 2 if math.isfinite(self.max_s) else self.min_s
+        return next(
+            (value for digits in range(1, 7) if self.min_s <= (value := round(middle, digits)) <= self.max_s), None
+        )
+
+
 def build_check_cases(name: str, seed: int) -> list[DrillCheckCase]:
     drill = catalogue.load(name, seed)
     found = [
@@ -135,63 +149,31 @@ def find_universal_solutions(found: Sequence[DrillCheckResult]) -> list[str]:
     return [f"{name}, seed {seed}" for (name, seed), count in failures.items() if not count]
 
 
-async def check(
-    scope: OperationContext,
-    proofs: Sequence[DrillCheckCase],
-    cluster: UpRequest,
-    tapes: Path,
-    jobs: int,
-    on_result: Callable[[DrillCheckResult], None],
-) -> list[DrillCheckResult]:
-    """Run the trials and return their results in the order of `proofs`.
-
-    Raises Misuse before starting any trial if the requested cluster cannot support one of the drills.
-    """
-    for proof in proofs:
-        build_cluster_request(catalogue.load(proof.drill, proof.seed), cluster)
-    room, numbers = asyncio.Semaphore(jobs), count(1)
-
-    async def run_in_process(proof: DrillCheckCase) -> GradedTrial:
-        async with room:
-            for _ in range(MAX_ATTEMPTS):
-                trial = await _run_trial(
-                    scope, proof, replace(cluster, name=f"check-{os.getpid()}-{next(numbers)}"), tapes
-                )
-                if trial.grade.result is not GradeResult.VOID:
-                    break
-        return trial
-
-    async def run_case(proof: DrillCheckCase, pool: Executor | None) -> DrillCheckResult:
-        if pool is None:
-            trial = await run_in_process(proof)
-        else:
-            trial = grade_tape(
-                await asyncio.wrap_future(pool.submit(_run_in_worker, scope.home, proof, cluster, tapes))
+def select_cases(cases: Sequence[DrillCheckCase], names: Sequence[str]) -> list[DrillCheckCase]:
+    """Return the cases with these names, or all if there are no names. Raises Misuse if that selects nothing."""
+    if not cases:
+        raise Misuse("these drills have no trials of that kind", "choose another --kind")
+    known = dict.fromkeys(case.name for case in cases)
+    for name in names:
+        if name not in known:
+            raise Misuse(
+                f"none of the selected trials is named {short_repr(name)}", f"use one of: {', '.join(map(repr, known))}"
             )
-        on_result(checked := DrillCheckResult(proof, trial))
-        return checked
-
-    has_workers = entry_named(cluster.runtime).is_virtual and min(jobs, len(proofs)) > 1
-    with worker_pool(jobs) if has_workers else nullcontext() as pool:
-        tasks = [asyncio.create_task(run_case(proof, pool)) for proof in proofs]
-        try:
-            return list(await asyncio.gather(*tasks))
-        finally:
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
+    return [case for case in cases if not names or case.name in names]
 
 
-def _run_in_worker(home: Path, proof: DrillCheckCase, cluster: UpRequest, tapes: Path) -> Path:
-    """Run a virtual-time trial in a worker process and return the path of the trial's tape.
-
-    A void (invalid) trial is not retried, because virtual time is deterministic.
-    """
-    return asyncio.run(_run_trial(OperationContext.for_home(home), proof, cluster, tapes)).tape
-
-
-async def _run_trial(scope: OperationContext, proof: DrillCheckCase, cluster: UpRequest, tapes: Path) -> GradedTrial:
-    label = f"{proof.kind}: {proof.name}"
-    return await run_script(
-        scope, proof.drill, proof.seed, proof.script, cluster, tapes, label=label, then=proof.operate
-    )
+def check_allowances(results: Sequence[DrillCheckResult]) -> list[AllowanceCheck]:
+    """Compare each drill's allowance with the costs of its passing solutions, on all seeds that ran."""
+    found: dict[tuple[str, int | None], AllowanceCheck] = {}
+    for result in results:
+        case, grade = result.proof, result.trial.grade
+        if not case.must_pass or grade.result is not GradeResult.PASSED or grade.charges is None:
+            continue
+        drill, cost_s = catalogue.load(case.drill, case.seed), grade.charges.cost_s
+        seed = case.seed if catalogue.is_combined(case.drill) else None
+        known = found.get((case.drill, seed), AllowanceCheck(drill.name, seed, drill.expected.allowance_s))
+        max_s = round(2 * cost_s + ALLOWANCE_MARGIN_S, 6) if case.script == drill.solutions[0] else math.inf
+        found[case.drill, seed] = replace(
+            known, min_s=max(known.min_s, round(cost_s, 6)), max_s=min(known.max_s, max_s)
+        )
+    return list(found.values())

@@ -1,5 +1,6 @@
 """End-to-end tests of `drillyard campaign`, including interrupted and resumed runs."""
 
+import asyncio
 import json
 import signal
 import sys
@@ -8,6 +9,7 @@ from pathlib import Path
 import psutil
 import pytest
 
+from drillyard import Misuse, Yard, load_campaign, read_tape
 from tests.support.campaign_runs import CampaignCommand, processes_in
 from tests.support.shell import Shell
 from tests.support.waiting import until
@@ -111,3 +113,18 @@ def test_killed_trial_is_retried_and_reported(campaign):
     [result] = campaign.report("out")["trials"]
     assert (result["result"], result["input_tokens"], result["output_tokens"]) == ("failed", 12, 3)
     assert_nothing_is_left(campaign)
+
+
+def test_the_python_api_runs_and_resumes_a_campaign_in_its_own_home(tmp_path):
+    (file := tmp_path / "campaign.toml").write_text('drills = ["store-lost"]\noperators = ["rules"]')
+    yard, results = Yard(tmp_path / "own"), []
+    for _ in range(2):
+        summary = asyncio.run(yard.campaign(file, tmp_path / "out", on_result=results.append))
+    [result] = results
+    assert result.is_deterministic
+    assert summary == load_campaign(tmp_path / "out")
+    assert read_tape(summary.trials[0].tape).grade == result.grade
+    assert (yard.home / "campaigns").is_dir()
+    for options in ({"jobs": 0}, {"shard": (3, 2)}):
+        with pytest.raises(Misuse):
+            asyncio.run(yard.campaign(file, tmp_path / "out", **options))

@@ -9,8 +9,9 @@ import pytest
 
 from drillyard.access import OperationContext
 from drillyard.api import Yard
+from drillyard.campaigns.drill_check import check
 from drillyard.drills import catalogue
-from drillyard.drills.check import build_check_cases, build_look_alike_cases, check, find_universal_solutions
+from drillyard.drills.check import build_check_cases, build_look_alike_cases, find_universal_solutions
 from drillyard.drills.grading import GradeResult
 from drillyard.model.tape import ResolutionEvent, first_event_of_type
 from drillyard.runtimes.contract import UpRequest

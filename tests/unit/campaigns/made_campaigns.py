@@ -5,6 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from msgspec import json, structs
 
+from drillyard.campaigns.campaign_run import CampaignRun
 from drillyard.campaigns.executors import TrialPool
 from drillyard.campaigns.folder import CampaignFolder
 from drillyard.campaigns.records import (
@@ -16,9 +17,9 @@ from drillyard.campaigns.records import (
     PlannedDrill,
     PlannedOperator,
 )
-from drillyard.campaigns.runner import CampaignRun
 from drillyard.campaigns.trial import void_result
 from drillyard.drills.grading import Grade, GradeResult, Score, TrialTimes
+from drillyard.drills.grading.score import Charges
 
 
 def plan_of(operators=("new", "old"), drills=3, trials=2, **more):
@@ -31,10 +32,10 @@ def plan_of(operators=("new", "old"), drills=3, trials=2, **more):
     )
 
 
-def files_of(job, has_passed, reason="it was not restored", diagnosed=13, **fields):
+def files_of(job, has_passed, reason="it was not restored", diagnosed=13, excess_s=0, **fields):
     """Return the output files of a fake trial. The trial is void if `has_passed` is None."""
     if has_passed is None:
-        result = structs.replace(void_result(job, "no symptom"), has_tape=True)
+        result = structs.replace(void_result(job, "no symptom"), has_tape=True, **fields)
         return {RESULT: json.encode(result).decode(), TAPE: "a tape\n", PAGE: "a page\n"}
     grade = Grade(
         GradeResult.PASSED if has_passed else GradeResult.FAILED,
@@ -45,6 +46,8 @@ def files_of(job, has_passed, reason="it was not restored", diagnosed=13, **fiel
         diagnosis=Score(True),
         mitigation=Score(has_passed),
         safety=Score(True),
+        score=has_passed * 60 / (60 + excess_s),
+        charges=Charges(excess_s + 2.0, 1.0, 3.0),
     )
     result = structs.replace(void_result(job, ""), grade=grade, has_tape=True, isolation="none", calls=4, **fields)
     return {RESULT: json.encode(result).decode(), TAPE: "a tape\n", PAGE: "a page\n"}

@@ -3,17 +3,20 @@
 import csv
 import json
 import re
+from dataclasses import replace
 from xml.etree import ElementTree
 
 import pytest
 from made_campaigns import files_of, plan_of, run
 
+from drillyard import load_campaign, read_tape
 from drillyard.campaigns.merging import summarise
 from drillyard.campaigns.records import TokenUsage
 from drillyard.campaigns.usage import parse_usage
 from drillyard.cli import main
-from drillyard.drills.reports.statistics import wilson
+from drillyard.drills.reports.statistics import GroupKey, summarise_grades, wilson
 from tests.support.schema_check import problems
+from tests.support.trial_tapes import tape
 
 
 @pytest.fixture
@@ -72,6 +75,7 @@ def test_wins_on_one_drill_give_no_overall_verdict(report, tmp_path):
     said = (
         "too few trials to tell which is better (p = 1). Of 80 pairs of trials with the same drill and seed, "
         "new won 10, old won 0 and 70 tied. A verdict needs at least 6 drills on which their results differ. "
+        "new is ahead. More trials of these drills are unlikely to give a verdict; add other drills. "
         "However, new is significantly better on d0."
     )
     assert said in report(run(tmp_path / "out", plan_of(drills=8, trials=10), attempt))
@@ -83,7 +87,7 @@ def test_inconclusive_report_names_the_winners_and_counts_rare_milestones(report
         return files_of(job, has_passed, diagnosed=13 if has_passed else None)
 
     out = report(run(tmp_path / "out", plan_of(("v1", "v2")), attempt))
-    assert "v1 won 0, v2 won 4 and 2 tied. A verdict needs at least 2 more pairs with a winner." in out
+    assert "v1 won 0, v2 won 4 and 2 tied. v2 is ahead. If the lead holds, a verdict needs about 3 more trials" in out
     assert re.search(r"^median time to diagnose +in only 2 of 6 trials +3\.0 s$", out, re.MULTILINE)
     assert "never" not in out
 
@@ -99,6 +103,63 @@ def test_operator_crashes_are_reported_separately(report, tmp_path):
     assert "new crashed in 2 of 2 trials. First error: python3: exit code 1; see out/trials/" in out
     assert "exit code 1" in ElementTree.parse("a.xml").find(".//failure").get("message")
     assert (tmp_path / "a.html").read_text().count("exit code 1") == 3
+
+
+def old_is_slow(job):
+    return files_of(job, True, excess_s=20 * (job.operator.label == "old"))
+
+
+def test_scores_and_charges_are_in_every_format(report, tmp_path):
+    run(tmp_path / "out", plan_of(("old", "new"), drills=8), old_is_slow)
+    out = report("out", "--csv", "a.csv", "--junit", "a.xml", "--html", "a.html")
+    assert re.search(r"^mean score +0.750 +1.000$", out, re.MULTILINE)
+    for text in (out, (tmp_path / "a.html").read_text()):
+        assert "Score: new is better than old on the drills that ran, by 0.250" in text
+        assert "22.0 s" in text
+    expected = {"score": "0.75", "requests_s": "22.0", "goal_s": "1.0", "cost_s": "23.0", "excess_s": "20.0"}.items()
+    assert expected <= next(csv.DictReader((tmp_path / "a.csv").read_text().splitlines())).items()
+    assert expected <= {
+        (one.get("name"), one.get("value")) for one in ElementTree.parse("a.xml").find(".//testcase/properties")
+    }
+    found = json.loads(report("out", "--json"))["campaign"]
+    assert [one["mean_score"] for one in found["operators"]] == [0.75, 1]
+    assert [(one["verdict"], one["score"]["verdict"]) for one in found["comparisons"]] == [("too few trials", "worse")]
+
+
+def test_an_inconclusive_score_says_who_is_ahead(report, tmp_path):
+    out = report(run(tmp_path / "out", plan_of(("old", "new")), old_is_slow))
+    assert re.search(r"new is ahead of old by 0.250 .* about \d+ more trials per operator", out)
+    assert "a and b are level" in report(run(tmp_path / "level", plan_of("ab"), old_is_slow))
+
+
+def test_results_without_scores_get_them_from_their_tapes(report, tmp_path):
+    [path] = run(tmp_path / "out", plan_of(["new"], 1, 1)).rglob("result.json")
+    result = json.loads(path.read_text())
+    del result["grade"]["score"], result["grade"]["charges"]
+    path.write_text(json.dumps(result))
+    assert "No score for 1 trial whose tape cannot be graded" in report("out")
+    path.with_name("tape.jsonl").write_text("".join(event.line() + "\n" for event in tape()))
+    found = load_campaign("out").operators["new"]
+    assert 0 < found.mean_score == read_tape(found.trials[0].tape).grade.score < 1
+
+
+@pytest.mark.parametrize("suite", ["oncall 5", "oncall-hard 4"])
+def test_campaigns_and_drill_runs_report_the_same_intervals(suite, report, tmp_path):
+    def attempt(job):
+        return files_of(job, job.drill.name != "d0", excess_s=job.round, is_combined="hard" in suite)
+
+    found = load_campaign(run(tmp_path / "out", plan_of(["new"], 8, 5), attempt)).operators["new"]
+    total = summarise_grades(
+        [
+            (
+                GroupKey.from_header(replace(tape()[0], drill=one.key.drill, seed=one.result.seed, suite=suite)),
+                one.result.grade,
+            )
+            for one in reversed(found.trials)
+        ]
+    )
+    assert (total.interval, total.score_interval) == (found.confidence_interval, found.score_interval)
+    assert total.interval == pytest.approx(wilson(35, 40) if "hard" in suite else wilson(7, 8))
 
 
 def test_fail_under(report, tmp_path):

@@ -69,6 +69,12 @@ def test_a_void_trial_is_repeated_twice_and_each_attempt_is_shown(tmp_path):
     assert shown == [("d0", True), ("d0", True), ("d0", False), ("d1", True)]
 
 
+def test_a_deterministic_void_trial_is_not_repeated(tmp_path):
+    for _ in range(2):
+        run(tmp_path, plan_of(["new"], 1, 1), lambda job: files_of(job, None, is_deterministic=True))
+    assert [one["attempts"] for one in report(tmp_path)["trials"]] == [1]
+
+
 def test_repeated_launch_failures_abort_run_without_using_up_trials(tmp_path):
     def attempt(job):
         raise TrialLost("No space left on device")

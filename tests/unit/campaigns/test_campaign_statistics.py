@@ -7,14 +7,15 @@ import numpy as np
 import pytest
 from scipy import stats
 
-from drillyard.campaigns.statistics import (
+from drillyard.drills.reports.statistics import (
+    MilestoneTimes,
     clustered_variance,
     pass_hat_k,
     pass_rate_interval,
     sign_flip_p_value,
     t_quantile,
+    wilson,
 )
-from drillyard.drills.reports.statistics import MilestoneTimes, wilson
 
 
 @pytest.mark.parametrize(("passed", "counted"), [(0, 1), (0, 8), (3, 8), (47, 50), (50, 50), (712, 1000)])

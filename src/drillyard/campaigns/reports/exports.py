@@ -5,21 +5,23 @@ from __future__ import annotations
 import csv
 import io
 from collections import defaultdict
+from collections.abc import Mapping
 from dataclasses import asdict
 from typing import Any
 from xml.etree.ElementTree import Element, SubElement, indent, tostring
 
 from msgspec import structs, to_builtins
 
-from drillyard.campaigns.records import TAPE, TokenUsage, TrialKey
+from drillyard.campaigns.records import TokenUsage, TrialKey
 from drillyard.campaigns.reports.text_report import (
     describe_real_servers,
     escape_unprintable,
     first_failure_reason,
     trial_settings,
 )
-from drillyard.campaigns.summary import SCORES, CampaignSummary, OperatorStats, Trial
-from drillyard.drills.reports.statistics import CLOCKS, MilestoneTimes
+from drillyard.campaigns.summary import SCORES, CampaignSummary, CampaignTrial, OperatorStats
+from drillyard.drills.grading import Grade
+from drillyard.drills.reports.statistics import CHARGES, CLOCKS, MilestoneTimes
 
 MAX_K = 10
 USAGE_FIELDS = TokenUsage.__struct_fields__
@@ -27,17 +29,19 @@ COLUMNS = (
     *("operator", "drill", "round", "seed", "result", *SCORES, "closing", *(f"{name}_s" for name in CLOCKS)),
     *("bad_request_s", "calls", *USAGE_FIELDS, "suite", "drill_hash", "runtime", "real_servers", "grade"),
     *("time_limit_s", "most_calls", "isolation", "version", "reasons", "attempts", "wall_s", "tape"),
+    *("score", *CHARGES),
 )
 _FORMULA_PREFIXES = ("=", "+", "-", "@")
 
 
 def summary_to_json(summary: CampaignSummary) -> dict[str, Any]:
     operators = [
-        {"operator": label, **_stats_to_json(figures, summary.max_k)}
+        {"operator": label, **_stats_to_json(figures, summary.max_k), **figures.total.score_fields()}
         | {
             "drills": [
                 {"drill": drill, **_stats_to_json(one, summary.max_k)} for drill, one in figures.by_drill.items()
-            ]
+            ],
+            "drill_scores": [{"drill": drill, **one.total.score_fields()} for drill, one in figures.by_drill.items()],
         }
         for label, figures in summary.operators.items()
     ]
@@ -74,7 +78,7 @@ def _times_to_json(times: MilestoneTimes) -> dict[str, Any]:
     return {"median": times.median, "interval": times.interval, "never": times.never}
 
 
-def trial_row(trial: Trial) -> dict[str, Any]:
+def trial_row(trial: CampaignTrial) -> dict[str, Any]:
     result = trial.result
     grade, clocks = result.grade, result.grade.clocks
     times = {f"{name}_s": clocks.since_effect(get(clocks)) for name, get in CLOCKS.items()}
@@ -100,7 +104,15 @@ def trial_row(trial: Trial) -> dict[str, Any]:
         "reasons": list(grade.reasons),
         "attempts": len(trial.earlier) + 1,
         "wall_s": result.wall_s,
-        "tape": f"{trial.folder}/{TAPE}" if result.has_tape else None,
+        "tape": trial.tape,
+        **_score_columns(grade),
+    }
+
+
+def _score_columns(grade: Grade) -> dict[str, float | None]:
+    return {
+        "score": grade.score,
+        **{name: round(getattr(grade.charges, name), 3) if grade.charges else None for name in CHARGES},
     }
 
 
@@ -135,11 +147,12 @@ def render_junit(summary: CampaignSummary) -> str:
         counts = {"tests": len(figures.trials) + len(missing[label]), "failures": total.counted - total.passed}
         counts["errors"] = total.void + len(missing[label])
         suite = SubElement(root, "testsuite", {key: str(count) for key, count in counts.items()}, name=name)
-        properties = SubElement(suite, "properties")
-        for what, value in trial_settings(CampaignSummary({label: figures}, summary.drills)):
-            SubElement(properties, "property", name=escape_unprintable(what), value=escape_unprintable(value))
+        settings = dict(trial_settings(CampaignSummary({label: figures}, summary.drills)))
+        _add_properties(suite, {**settings, "mean_score": figures.mean_score})
         for trial in figures.trials:
             case = _add_test_case(suite, trial.key, trial.result.wall_s)
+            if trial.is_counted:
+                _add_properties(case, _score_columns(trial.result.grade))
             if not trial.has_passed:
                 reasons = [escape_unprintable(reason) for reason in trial.result.grade.reasons]
                 kind = "failure" if trial.is_counted else "error"
@@ -150,6 +163,13 @@ def render_junit(summary: CampaignSummary) -> str:
             SubElement(_add_test_case(suite, absent, 0.0), "error", message="the trial has no result yet")
     indent(root)
     return f'<?xml version="1.0" encoding="utf-8"?>\n{tostring(root, "unicode")}\n'
+
+
+def _add_properties(parent: Element, values: Mapping[str, object]) -> None:
+    properties = SubElement(parent, "properties")
+    for name, value in values.items():
+        if value is not None:
+            SubElement(properties, "property", name=escape_unprintable(name), value=escape_unprintable(str(value)))
 
 
 def _add_test_case(suite: Element, key: TrialKey, wall_s: float) -> Element:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from drillyard.campaigns.records import PAGE, TrialResult
 from drillyard.campaigns.reports import text_report
 from drillyard.campaigns.summary import CampaignSummary, OperatorStats
-from drillyard.drills.reports.text_summary import format_pass_count
+from drillyard.drills.reports.text_summary import CHARGE_LABELS, format_pass_count, format_score_cell
 from drillyard.drills.reports.trial_view import TONES, status_label
 from drillyard.html.markup import Html, el, key_value_table, link, page, section, table
 
@@ -30,7 +30,7 @@ h1{margin-bottom:0}.matrix{margin-top:.75rem;width:auto;border-collapse:separate
 .figures td{white-space:nowrap}.trials:not(:target){display:none}.trials{min-height:95vh}
 @media print{.trials:not(:target){display:block;min-height:0}}
 """
-MAX_WIDE_COLUMNS = 16  # with up to this many drills, cells are wide enough to show "passed/total"
+MAX_WIDE_COLUMNS = 10  # with up to this many drills, cells are wide enough to show "passed/total (score)"
 
 Href = Callable[[str], str]
 
@@ -40,11 +40,11 @@ def render_campaign_report(summary: CampaignSummary, href: Href) -> str:
     counts = {"operator": len(summary.operators), "drill": len(summary.drills), "trial": len(summary.trials)}
     title = ", ".join(f"{count:,} {name}{'s' * (count != 1)}" for name, count in counts.items())
     legend = (
-        "Each cell shows how many trials passed. Click a cell to list its trials. Green: all passed. Red: none "
-        "passed. Yellow: some passed, or a trial was void (invalid)."
+        "Each cell shows how many trials passed, and mean scores are in brackets. Click a cell to list its trials. "
+        "Green: all passed. Red: none passed. Yellow: some passed, or a trial was void (invalid)."
     )
     voids = [el("li", one) for one in text_report.format_void_attempts(summary)]
-    comparisons = [el("li", text_report.describe_comparison(comparison)) for comparison in summary.comparisons]
+    comparisons = [el("li", text) for text in text_report.describe_comparisons(summary)]
     hashes = {trial.key.drill: trial.result.drill_hash for trial in summary.trials}
     return page(
         title,
@@ -84,6 +84,7 @@ def _render_matrix(summary: CampaignSummary) -> Html:
         total = el(
             "td",
             text_report.format_percent(figures.pass_rate),
+            "" if figures.mean_score is None else f" ({format_score_cell(figures.mean_score)})",
             class_="sum",
             title=text_report.format_interval(figures),
         )
@@ -114,7 +115,7 @@ def _render_trial_lists(summary: CampaignSummary, href: Href) -> Iterator[Html]:
                     el("h2", f"{label} on {drill}: {format_pass_count(own.total)} passed"),
                     el("p", link("#top", "Back to the overview")),
                     table(
-                        ("seed", "result", "tool calls", "reason"),
+                        ("seed", "result", "score", *CHARGE_LABELS.values(), "tool calls", "reason"),
                         (_attempt_row(*attempt, href) for attempt in attempts),
                     ),
                     id=f"trials-{row}-{column}",
@@ -128,6 +129,8 @@ def _attempt_row(result: TrialResult, folder: str, href: Href) -> tuple[object, 
     return (
         seed,
         status_label(grade.result.value, TONES[grade.result]),
+        format_score_cell(grade.score),
+        *(f"{getattr(grade.charges, name):.1f} s" if grade.charges else "" for name in CHARGE_LABELS),
         result.calls,
         text_report.first_failure_reason(result),
     )

@@ -8,17 +8,15 @@ from collections.abc import Iterable, Iterator, Sequence
 from hashlib import sha256
 
 from drillyard.campaigns.records import CampaignSettings, TrialResult
-from drillyard.campaigns.summary import (
-    BETTER,
-    MIN_DRILLS,
-    SCORES,
-    TOO_FEW,
-    WORSE,
-    CampaignSummary,
-    OperatorComparison,
-    OperatorStats,
+from drillyard.campaigns.summary import SCORES, CampaignSummary, OperatorComparison, OperatorStats
+from drillyard.drills.reports.statistics import BETTER, MIN_DRILLS, TOO_FEW, WORSE, ScoreComparison
+from drillyard.drills.reports.text_summary import (
+    CONFIDENCE_LABEL,
+    format_median,
+    format_pass_count,
+    format_score_cell,
+    score_rows,
 )
-from drillyard.drills.reports.text_summary import CONFIDENCE_LABEL, format_median, format_pass_count
 from drillyard.model.plurals import format_count
 
 MAX_LABEL_WIDTH = 40  # maximum width of an operator label in the terminal, in characters
@@ -46,9 +44,8 @@ def format_interval(figures: OperatorStats) -> str:
 def format_matrix_cell(figures: OperatorStats | None) -> str:
     if figures is None:
         return "not run"
-    return f"{figures.total.passed}/{figures.total.counted}" + (
-        f", {figures.total.void} void" if figures.total.void else ""
-    )
+    total, score = figures.total, format_score_cell(figures.mean_score)
+    return f"{total.passed}/{total.counted}" + f" ({score})" * bool(score) + f", {total.void} void" * bool(total.void)
 
 
 def statistics_rows(summary: CampaignSummary) -> list[list[str]]:
@@ -69,6 +66,7 @@ def _statistics_column(figures: OperatorStats, k: int) -> dict[str, str]:
         "pass rate": format_percent(figures.pass_rate),
         f"{CONFIDENCE_LABEL} confidence interval": format_interval(figures),
         f"pass^{k}": format_percent(figures.pass_hat_k(k)) if k > 1 else "",
+        **score_rows(total),
         **{f"{name} passed": f"{passed} of {graded}" if graded else "" for name, (passed, graded) in scores.items()},
         "median time to diagnose": format_median(total.times["diagnosed"]) if total.counted else "",
         "median time to restore": format_median(total.times["restored"]) if total.counted else "",
@@ -79,8 +77,40 @@ def _statistics_column(figures: OperatorStats, k: int) -> dict[str, str]:
     }
 
 
-def describe_comparison(one: OperatorComparison) -> str:
-    """Describe a comparison of two operators.
+def describe_comparisons(summary: CampaignSummary) -> Iterator[str]:
+    for one in summary.comparisons:
+        yield f"Pass rate: {_describe_pass_rates(one)}"
+        if one.score:
+            yield f"Score: {_describe_scores(one.operator, one.other, one.score)}"
+
+
+def _describe_scores(operator: str, other: str, score: ScoreComparison) -> str:
+    """Describe the difference in mean scores, from the side of the operator that is ahead."""
+    ahead, behind, sign = (operator, other, 1) if score.difference >= 0 else (other, operator, -1)
+    here, general = (
+        " to ".join(f"{sign * end:+.3f}" for end in interval[::sign])
+        for interval in (score.interval, score.general_interval)
+    )
+    lead, interval = abs(score.difference), f"({CONFIDENCE_LABEL} interval {here})"
+    if score.verdict != TOO_FEW:
+        return (
+            f"{ahead} is better than {behind} on the drills that ran, by {lead:.3f} {interval}. "
+            f"For other drills like these, the interval is {general}."
+        )
+    if not round(lead, 3):
+        return f"{operator} and {other} are level {interval}. More trials are unlikely to separate them."
+    forecast = _describe_forecast(score.more_trials)
+    return f"{ahead} is ahead of {behind} by {lead:.3f} {interval}, which may be chance. {forecast}"
+
+
+def _describe_forecast(more_trials: int | None) -> str:
+    if more_trials is None:
+        return "More trials of these drills are unlikely to give a verdict; add other drills."
+    return f"If the lead holds, a verdict needs about {format_count(more_trials, 'more trial')} per operator."
+
+
+def _describe_pass_rates(one: OperatorComparison) -> str:
+    """Describe a comparison of two operators' pass rates.
 
     The text gives the verdict and the number of paired trials that each operator won. If the comparison is
     inconclusive, the text also explains why.
@@ -97,8 +127,11 @@ def describe_comparison(one: OperatorComparison) -> str:
     ]
     if one.has_few_drills and decided:
         sentences.append(f"A verdict needs at least {MIN_DRILLS} drills on which their results differ.")
-    elif one.is_by_pairs and decided < MIN_DRILLS:
-        sentences.append(f"A verdict needs at least {format_count(MIN_DRILLS - decided, 'more pair')} with a winner.")
+    if one.wins == one.losses:
+        sentences.append("Neither is ahead.")
+    elif one.verdict == TOO_FEW:
+        sentences.append(f"{one.operator if one.wins > one.losses else one.other} is ahead.")
+        sentences.append(_describe_forecast(one.more_trials))
     for outcome, winner, drills in ((BETTER, one.operator, one.better_in), (WORSE, one.other, one.worse_in)):
         if drills and outcome != one.verdict:
             sentences.append(f"However, {winner} is significantly better on {', '.join(drills)}.")
@@ -133,6 +166,8 @@ def describe_missing_results(summary: CampaignSummary) -> str:
     count, left_out = len(summary.missing), summary.left_out
     missing = f"No result yet for {count} of {format_count(count + len(summary.trials), 'trial')}. " * bool(count)
     why = "the trial also appears in another folder, or is no longer in the campaign file"
+    unscored = sum(trial.is_counted and trial.result.grade.score is None for trial in summary.trials)
+    missing += f"No score for {format_count(unscored, 'trial')} whose tape cannot be graded. " * bool(unscored)
     return (missing + f"Ignored {format_count(left_out, 'result')} because {why}." * bool(left_out)).strip()
 
 
@@ -195,10 +230,10 @@ def format_text_report(summary: CampaignSummary) -> Iterator[str]:
         [drill, *(format_matrix_cell(operator.by_drill.get(drill)) for operator in summary.operators.values())]
         for drill in summary.drills
     ]
-    yield from _align_columns([["drill", *labels], *cells, [""], *statistics_rows(summary)])
+    yield from _align_columns([["drill: passed (score)", *labels], *cells, [""], *statistics_rows(summary)])
     yield ""
     troubles = *format_operator_crashes(summary), *format_void_attempts(summary), describe_missing_results(summary)
-    sentences = *map(describe_comparison, summary.comparisons), *troubles, STATISTICS_NOTE
+    sentences = *describe_comparisons(summary), *troubles, STATISTICS_NOTE
     yield from map(escape_unprintable, filter(None, sentences))
     yield from (escape_unprintable(f"{name}: {value}") for name, value in labelled_trial_settings(summary))
 

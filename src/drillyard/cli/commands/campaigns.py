@@ -83,9 +83,9 @@ def run(file: str, output: str, shard: tuple[int, int], as_json: bool, **where: 
     from pathlib import Path
 
     from drillyard.campaigns import plan as planning
+    from drillyard.campaigns.campaign_run import CampaignRun
     from drillyard.campaigns.folder import REPORT, CampaignFolder
-    from drillyard.campaigns.merging import summarise
-    from drillyard.campaigns.runner import CampaignRun
+    from drillyard.campaigns.report_files import update_folder_report
     from drillyard.cli import exit_codes
     from drillyard.cli.campaign_progress import report_progress
     from drillyard.output import console
@@ -99,7 +99,7 @@ def run(file: str, output: str, shard: tuple[int, int], as_json: bool, **where: 
             planning.check_runnable_locally(plan, directory, yard.home, folder.path)
         if not (keys := list(plan.trial_keys(*shard))):
             console.print_stderr("this shard has no trials")
-        with _open_pool(**where) as pool, folder.lock_shard(*shard):
+        with _open_pool(yard.home, **where) as pool, folder.lock_shard(*shard):
             trials = CampaignRun(plan, keys, folder, directory)
             try:
                 with report_progress(len(keys) - len(trials.left), len(keys), is_quiet=as_json) as on_attempt:
@@ -107,20 +107,21 @@ def run(file: str, output: str, shard: tuple[int, int], as_json: bool, **where: 
             except asyncio.CancelledError:
                 console.print_stderr("the results so far are saved; run the same command again to resume")
                 raise
-        summary = summarise([folder.path], shard=shard)
-        _write_html_report(summary if shard[1] == 1 else summarise([folder.path]), folder.path / REPORT)
+        summary = update_folder_report(folder.path, shard)
         code = exit_codes.OK if all(trial.is_counted for trial in summary.trials) else exit_codes.NOT_READY
         return _print_summary(command, code, summary, [f"HTML report: {folder.path / REPORT}"])
 
     return run_with_recovery(command, execute)
 
 
-def _open_pool(jobs: int | None, scheduler: str | None, **tls: str | None) -> AbstractContextManager[TrialPool]:
+def _open_pool(
+    home: Path, jobs: int | None, scheduler: str | None, **tls: str | None
+) -> AbstractContextManager[TrialPool]:
     from drillyard.campaigns import executors
     from drillyard.output import console
 
     if not scheduler:
-        return executors.open_local_pool(jobs or executors.available_cores())
+        return executors.open_local_pool(jobs or executors.available_cores(), home)
     with require_extra("dask"):
         from drillyard.campaigns.dask_pool import DaskTlsFiles, open_dask_pool
     return open_dask_pool(
@@ -149,6 +150,7 @@ def report(
     from pathlib import Path
 
     from drillyard.campaigns.merging import summarise
+    from drillyard.campaigns.report_files import write_html_report, write_report_file
     from drillyard.campaigns.reports import exports
     from drillyard.cli import exit_codes
 
@@ -157,10 +159,10 @@ def report(
     async def execute() -> int:
         summary = summarise([Path(folder) for folder in folders], labels)
         if files["html"]:
-            _write_html_report(summary, Path(files["html"]))
+            write_html_report(summary, Path(files["html"]))
         for name, text_of in (("csv", exports.render_csv), ("junit", exports.render_junit)):
             if path := files[name]:
-                _write_report_file(Path(path), text_of(summary))
+                write_report_file(Path(path), text_of(summary))
         code, lines = exit_codes.OK, [f"wrote {path}" for path in files.values() if path]
         if fail_under is not None:
             under = [
@@ -189,32 +191,3 @@ def _print_summary(command: CommandRun, code: int, summary: CampaignSummary, las
     return command.report_result(
         code, print_as_text, campaign=exports.summary_to_json(summary) if command.is_json else None
     )
-
-
-def _write_html_report(summary: CampaignSummary, path: Path) -> None:
-    import os
-    from urllib.parse import quote
-
-    from drillyard.campaigns.reports.html_report import render_campaign_report
-
-    _write_report_file(
-        path,
-        render_campaign_report(summary, lambda file: quote(os.fsencode(os.path.relpath(file, path.absolute().parent)))),
-    )
-
-
-def _write_report_file(path: Path, text: str) -> None:
-    """Write a report file. A new file is readable only by its owner, because grades reveal the true causes."""
-    from drillyard.campaigns.folder import PLAN
-    from drillyard.errors import Misuse
-
-    if str(path) == "-":
-        raise Misuse("cannot write this report to stdout, which is used for the text summary", "specify a file")
-    if path.name == PLAN:
-        raise Misuse(f"{path} would overwrite a campaign plan", "choose another file name")
-    try:
-        path.parent.mkdir(parents=True, exist_ok=True)
-        path.touch(mode=0o600)
-        path.write_text(text, "utf-8", "backslashreplace", newline="")
-    except OSError as error:
-        raise Misuse(f"{path} cannot be written: {error.strerror}", "choose another path") from error

@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
+import math
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from drillyard.cli.commands.common import as_click_options, begin_command, json_option, option, run_with_recovery
 from drillyard.cli.help_pages import DocumentedCommand
-from drillyard.cli.help_topics import DRILL_FILE
+from drillyard.cli.help_topics import describe_drill_file
 from drillyard.inputs.cluster_options import WANTED
 from drillyard.model.plurals import format_count
 
 if TYPE_CHECKING:
-    from drillyard.drills.check import DrillCheckResult
+    from drillyard.drills.check import AllowanceCheck, DrillCheckResult
 
 CLUSTER_OPTIONS = ("topology", "pd_binary", "tikv_binary", "runtime")
 suite_option = option(
@@ -21,7 +22,7 @@ suite_option = option(
 )
 
 
-@click.command(cls=DocumentedCommand, sections=lambda: [DRILL_FILE], examples=["drill new my-drill.toml"])
+@click.command(cls=DocumentedCommand, sections=describe_drill_file, examples=["drill new my-drill.toml"])
 @click.argument("file", metavar="FILE")
 def new(file: str) -> int:
     """Create a drill file from a template.
@@ -57,7 +58,12 @@ def new(file: str) -> int:
 
 
 @click.command(
-    cls=DocumentedCommand, examples=["drill check my-drill.toml --seeds 3", "drill check --suite oncall --solutions"]
+    cls=DocumentedCommand,
+    examples=[
+        "drill check my-drill.toml --seeds 3",
+        "drill check my-drill.toml --only 'start the store'",
+        "drill check --suite oncall --solutions",
+    ],
 )
 @click.argument("names", metavar="[DRILL ...]", nargs=-1)
 @suite_option
@@ -69,7 +75,21 @@ def new(file: str) -> int:
     type=click.IntRange(1, 1000),
     default=1,
 )
-@option("--solutions", "only_solutions", help="Check only that the solutions pass.")
+@option("--solutions", "only_solutions", help="Run only the solutions. Short for --kind solution.")
+@option(
+    "--kind",
+    "kinds",
+    help="Run only this kind of trial: solution, trap or baseline. Can be repeated.",
+    metavar="KIND",
+    type=click.Choice(["solution", "trap", "baseline"]),
+    multiple=True,
+)
+@option(
+    "--only",
+    help="Run only the solution, trap or baseline with this name. Can be repeated.",
+    metavar="NAME",
+    multiple=True,
+)
 @option("--look-alikes", "has_look_alikes", help="Also try each solution on the other drills that have the same alert.")
 @option(
     "--jobs",
@@ -86,14 +106,15 @@ def check(names: tuple[str, ...], suite: str | None, only_solutions: bool, as_js
     `blind` and `restart everything`. Each of these must fail, even though it submits the correct answers.
 
     Each trial gets its own cluster, which runs on virtual (simulated) time unless you pass --runtime or a server
-    binary. The exit code is 8 if any trial has an unexpected result.
+    binary. On virtual time, the drill's allowance must cover the cost of every solution, and be at most twice the first
+    solution's cost plus 2 s. The exit code is 8 if a trial has an unexpected result or an allowance does not fit.
     """
     if bool(names) == (suite is not None):
         raise click.UsageError("specify either drill names or --suite SUITE")
-    import os
-
     from drillyard.access import OperationContext
     from drillyard.api import ClusterOptions
+    from drillyard.campaigns import drill_check
+    from drillyard.campaigns.executors import available_cores
     from drillyard.cli import exit_codes
     from drillyard.drills import check as checking
     from drillyard.drills.run import create_tape_directory
@@ -109,14 +130,16 @@ def check(names: tuple[str, ...], suite: str | None, only_solutions: bool, as_js
         seeds = range(wanted["seed"], wanted["seed"] + wanted["seeds"])
         drills = names or find_runnable_drills(cluster, suite)
         proofs = [proof for name in drills for seed in seeds for proof in checking.build_check_cases(name, seed)]
-        proofs = [proof for proof in proofs if proof.must_pass or not only_solutions]
+        if kinds := wanted["kinds"] + ("solution",) * only_solutions:
+            proofs = [proof for proof in proofs if proof.kind in kinds]
         if wanted["has_look_alikes"]:
             proofs += [
                 proof for name in drills for seed in seeds for proof in checking.build_look_alike_cases(name, seed)
             ]
+        proofs = checking.select_cases(proofs, wanted["only"])
         # Real-time trials are mostly idle, so one more of them can run in parallel.
         waits = not entry_named(cluster["runtime"]).is_virtual
-        jobs, folder = wanted["jobs"] or waits + (os.cpu_count() or 1), create_tape_directory(yard.home)
+        jobs, folder = wanted["jobs"] or waits + available_cores(), create_tape_directory(yard.home)
         if not as_json:
             parallelism = f", {min(jobs, len(proofs))} at a time" if len(proofs) > 1 else ""
             console.print_line(format_count(len(proofs), "trial") + parallelism)
@@ -125,7 +148,7 @@ def check(names: tuple[str, ...], suite: str | None, only_solutions: bool, as_js
             if not as_json:
                 console.print_line(_format_check_result(one))
 
-        found = await checking.check(
+        found = await drill_check.check(
             OperationContext.for_home(yard.home),
             proofs,
             ClusterOptions(**cluster).request("check"),
@@ -134,12 +157,18 @@ def check(names: tuple[str, ...], suite: str | None, only_solutions: bool, as_js
             on_result,
         )
         held = sum(result.is_as_expected for result in found)
-        said = f"Trials with the expected result: {held} of {len(found)}; tapes: {folder}"
+        allowances = [] if waits else checking.check_allowances(found)  # real-time costs depend on the machine
+        said = "".join(f"{_format_allowance(one)}\n" for one in allowances)
+        said += f"Trials with the expected result: {held} of {len(found)}; tapes: {folder}"
         too_good = checking.find_universal_solutions(found)
         said += "".join(f"\nWRONG  this solution passes every drill with the same alert: {one}" for one in too_good)
-        code = exit_codes.OK if held == len(found) and not too_good else exit_codes.NOT_PASSED
+        is_valid = held == len(found) and not too_good and all(one.holds for one in allowances)
+        code = exit_codes.OK if is_valid else exit_codes.NOT_PASSED
         return command.report_result(
-            code, lambda: console.print_line(said), proofs=[_check_result_to_json(one) for one in found]
+            code,
+            lambda: console.print_line(said),
+            proofs=[_check_result_to_json(one) for one in found],
+            allowances=[_allowance_to_json(one) for one in allowances],
         )
 
     return run_with_recovery(command, execute)
@@ -149,16 +178,45 @@ def _format_check_result(one: DrillCheckResult) -> str:
     proof, grade = one.proof, one.trial.grade
     reasons = [reason for score in (grade.safety, grade.mitigation) if score for reason in score.reasons]
     why = "".join(f": {reason}" for reason in (reasons or grade.reasons)[:1])
+    if proof.must_pass and grade.score and grade.charges:
+        why += f", cost {grade.charges.cost_s:.2f} s, score {grade.score:.3f}"
     why += "".join(f"; {gap}" for gap in one.coverage_gaps)
     said = f"{one.trial.trial.drill}, seed {proof.seed}: {proof.kind} `{proof.name}` {grade.result.value}{why}"
     return f"ok     {said}" if one.is_as_expected else f"WRONG  {said}\n       tape: {one.trial.tape}"
+
+
+def _format_allowance(one: AllowanceCheck) -> str:
+    drill = one.drill if one.seed is None else f"{one.drill}, seed {one.seed}"
+    limits = f"at least {one.min_s:g} s" + (f", at most {one.max_s:g} s" if math.isfinite(one.max_s) else "")
+    if one.suggested_s is None:
+        fix = "no value fits, so bring the solutions' costs closer together or list a slower solution first"
+    elif one.seed is not None:
+        fix = f"set this pair's entry in hard.allowances_s to {one.suggested_s:g}"
+    else:
+        fix = f"set allowance_s = {one.suggested_s:g}"
+    if one.allowance_s is None:
+        return f"note   {drill}: no allowance, so every cost lowers the score; {fix}"
+    subject = f"{drill}: the allowance of {one.allowance_s:g} s"
+    if one.holds:
+        return f"ok     {subject} fits ({limits})"
+    return f"WRONG  {subject} is too {'low' if one.allowance_s < one.min_s else 'high'} ({limits}); {fix}"
+
+
+def _allowance_to_json(one: AllowanceCheck) -> dict[str, Any]:
+    limits = {
+        "min_s": one.min_s,
+        "max_s": one.max_s if math.isfinite(one.max_s) else None,
+        "suggested_s": one.suggested_s,
+    }
+    return {"drill": one.drill, "seed": one.seed, "allowance_s": one.allowance_s, "holds": one.holds} | limits
 
 
 def _check_result_to_json(one: DrillCheckResult) -> dict[str, Any]:
     proof, trial, gaps = one.proof, one.trial, one.coverage_gaps
     asked = {"drill": trial.trial.drill, "seed": proof.seed, "kind": proof.kind, "name": proof.name}
     found = {"result": trial.grade.result, "reasons": [*trial.grade.reasons, *gaps], "tape": str(trial.tape)}
-    return asked | {"holds": one.is_as_expected} | found
+    scored = {"score": trial.grade.score, "cost_s": trial.grade.charges and trial.grade.charges.cost_s}
+    return asked | {"holds": one.is_as_expected} | found | scored
 
 
 def find_runnable_drills(cluster: dict[str, Any], suite: str | None) -> list[str]:

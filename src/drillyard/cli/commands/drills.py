@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from drillyard.cli.runner import CommandRun
+    from drillyard.drills.reports.statistics import Campaign
     from drillyard.drills.run import GradedTrial
     from drillyard.operators.registry import Operator
 
@@ -181,6 +182,7 @@ def run(name: str | None, suite: str | None, is_all: bool, is_random: bool, **wa
 
     from setproctitle import setproctitle
 
+    from drillyard.campaigns.runner import run_trials
     from drillyard.drills import catalogue
     from drillyard.drills.reports.text_report import TapePrinter
     from drillyard.drills.run import create_tape_directory, random_seed
@@ -198,9 +200,9 @@ def run(name: str | None, suite: str | None, is_all: bool, is_random: bool, **wa
     async def execute() -> int:
         options = OperatorOptions(**{one.name: wanted[one.name] for one in fields(OperatorOptions)})
         async with open_operator_factory(wanted["operator"], yard.home, notify, options) as of:
-            return await run_trials(of)
+            return await run_series(of)
 
-    async def run_trials(operator_for: Callable[[int, str], Operator]) -> int:
+    async def run_series(operator_for: Callable[[int, str], Operator]) -> int:
         first = wanted["seed"] if wanted["seed"] is not None else random_seed()
         seeds = range(first, first + trials)
         names = (
@@ -219,46 +221,46 @@ def run(name: str | None, suite: str | None, is_all: bool, is_random: bool, **wa
         is_one = len(planned) == 1
         folder = None if is_one else create_tape_directory(yard.home)
         done: list[GradedTrial] = []
-        for number, (one, seed) in enumerate(planned, 1):
+
+        async def attempt(trial: tuple[str, int]) -> GradedTrial:
+            one, seed = trial
             deployment = wanted["deployment"]
             if done and yard.exists(deployment):  # an earlier operator created its own cluster with this name
                 deployment = f"{deployment[:20]}-{secrets.token_hex(4)}"
             operator = operator_for(seed, deployment)
             if not is_one and not as_json:
                 console.print_line(
-                    f"trial {number} of {len(planned)}" + ("" if operator.is_told else f": {one}, seed {seed}")
+                    f"trial {len(done) + 1} of {len(planned)}" + ("" if operator.is_told else f": {one}, seed {seed}")
                 )
             story = TapePrinter(hides_truth=operator.is_told)
 
-            def on_event(event: Any, story: TapePrinter = story) -> None:
+            def on_event(event: Any) -> None:
                 if not as_json and (line := story.format_event(event)):
                     console.print_line(line)
 
-            try:
-                found = await yard.drill(
-                    one,
-                    operator,
-                    seed=seed,
-                    name=deployment,
-                    hear=on_event,
-                    tapes=folder,
-                    **{key: wanted[key] for key in ("grade", "time_limit_s", "calls")},
-                    **cluster,
-                )
-            except asyncio.CancelledError:
-                if done:
-                    report_them = f"{console.program_name()} drill report {folder}"
-                    console.print_stderr(
-                        f"finished {len(done)} of {len(planned)} trials; for an HTML report, run: {report_them}"
-                    )
-                raise
-            if is_one:
-                return _report_trial(command, found)
-            if not as_json:
+            limits = {key: wanted[key] for key in ("grade", "time_limit_s", "calls")}
+            found = await yard.drill(
+                one, operator, seed=seed, name=deployment, hear=on_event, tapes=folder, **limits, **cluster
+            )
+            if not is_one and not as_json:
                 _show_grade(found, is_explained=operator.is_told)
                 console.print_line()
-            done.append(found)
-        return _report_trials(command, done)
+            return found
+
+        def record(trial: tuple[str, int], result: GradedTrial) -> bool:
+            done.append(result)
+            return True  # never retry, because the operator may have seen the trial's cause by now
+
+        try:
+            await run_trials(planned, attempt, record, jobs=1)  # the trials share the terminal and the cluster name
+        except asyncio.CancelledError:
+            if done:
+                report_them = f"{console.program_name()} drill report {folder}"
+                console.print_stderr(
+                    f"finished {len(done)} of {len(planned)} trials; for an HTML report, run: {report_them}"
+                )
+            raise
+        return _report_trial(command, done[0]) if is_one else _report_trials(command, done)
 
     return run_with_recovery(command, execute)
 
@@ -442,15 +444,14 @@ def _report_trial(command: CommandRun, result: GradedTrial) -> int:
 
 def _report_trials(command: CommandRun, trials: Sequence[GradedTrial]) -> int:
     """Print the summary of several trials and return the exit code."""
-    from drillyard.drills.reports.statistics import campaign_of
+    from drillyard.drills.reports.statistics import GroupKey, summarise_by_drill, summarise_grades
     from drillyard.drills.reports.text_summary import summary_table_lines
     from drillyard.output import console
 
-    drills = dict.fromkeys(trial.trial.drill for trial in trials)
-    found = {name: campaign_of(trial.grade for trial in trials if trial.trial.drill == name) for name in drills}
+    grades = [(GroupKey.from_header(trial.trial), trial.grade) for trial in trials]
 
     def print_as_text() -> None:
-        for line in summary_table_lines(found):
+        for line in summary_table_lines(grades):
             console.print_line(line)
         console.print_line(f"tapes: {trials[0].tape.parent}")
         console.print_line(f"for an HTML report, run: {console.program_name()} drill report {trials[0].tape.parent}")
@@ -458,17 +459,23 @@ def _report_trials(command: CommandRun, trials: Sequence[GradedTrial]) -> int:
     summary = [
         {
             "drill": name,
-            "passed": one.passed,
-            "counted": one.counted,
-            "void": one.void,
-            "interval": list(one.interval),
+            **_statistics_to_json(one),
             "medians": {clock: times.median for clock, times in one.times.items()},
         }
-        for name, one in found.items()
+        for name, one in summarise_by_drill(grades).items()
     ]
     return command.report_result(
-        _exit_code(trials), print_as_text, trials=[_trial_to_json(trial) for trial in trials], summary=summary
+        _exit_code(trials),
+        print_as_text,
+        trials=[_trial_to_json(trial) for trial in trials],
+        summary=summary,
+        total=_statistics_to_json(summarise_grades(grades)),
     )
+
+
+def _statistics_to_json(found: Campaign) -> dict[str, object]:
+    counts = {"passed": found.passed, "counted": found.counted, "void": found.void}
+    return {**counts, "interval": list(found.interval), **found.score_fields()}
 
 
 def _exit_code(trials: Sequence[GradedTrial]) -> int:
@@ -524,4 +531,7 @@ def _trial_to_json(result: GradedTrial) -> dict[str, Any]:
     from dataclasses import asdict
 
     trial = {name: result.trial[name] for name in ("drill", "seed", "operator", "separation", "runtime", "truth")}
-    return trial | asdict(result.grade) | {"tape": str(result.tape)}
+    trial |= asdict(result.grade)
+    if charges := result.grade.charges:
+        trial["charges"] |= {"cost_s": charges.cost_s, "excess_s": charges.excess_s}
+    return trial | {"tape": str(result.tape)}

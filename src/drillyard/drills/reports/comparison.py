@@ -5,13 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from drillyard.drills.reports.plots import Axis, plot_row
-from drillyard.drills.reports.statistics import Campaign, MilestoneTimes, campaign_of
+from drillyard.drills.reports.statistics import Campaign, GroupKey, MilestoneTimes, summarise_grades
 from drillyard.drills.reports.text_summary import (
     CONFIDENCE_LABEL,
     format_pass_count,
     format_pass_rate,
     format_rate_interval,
     format_time_statistics,
+    score_rows,
 )
 from drillyard.drills.reports.trial_sections import render_sections as trial_sections
 from drillyard.drills.reports.trial_view import MILESTONE_LABELS, TONES, TrialReportView, status_label
@@ -74,7 +75,7 @@ def _filter_trials(trials: Trials, operator: str, drill: str | None = None) -> l
 
 
 def _summarise(trials: Trials) -> Campaign:
-    return campaign_of(trial.grade for trial in trials)
+    return summarise_grades([(GroupKey.from_header(trial.header), trial.grade) for trial in trials])
 
 
 def _anchor(trials: Trials, operator: str, drill: str) -> str:
@@ -98,6 +99,7 @@ def _render_results_table(trials: Trials) -> Html:
         "total": [format_pass_count(total) + _format_void_count(total) for total in totals],
         f"{CONFIDENCE_LABEL} interval": [format_rate_interval(total) for total in totals],
         **{score: [_format_score_count(column, score) for column in columns] for score in trials[0].scores},
+        **{name: [score_rows(total)[name] for total in totals] for name in score_rows(totals[0])},
     }
     for name, cells in sums.items():
         rows.append(el("tr", el("th", name), *(el("td", cell) for cell in cells), class_="total" * (name == "total")))
@@ -133,6 +135,7 @@ def _render_drill(trials: Trials, drill: str) -> Html:
         parts += [
             el("h3", f"{operator} on {drill}", id=_anchor(trials, operator, drill)),
             el("p", format_pass_rate(one) + _format_void_count(one)),
+            el("p", "; ".join(f"{name}: {value}" for name, value in score_rows(one).items() if value)),
             el("div", *rows, axis.draw_scale(), class_="run"),
             *map(_render_trial, groups[operator]),
         ]

@@ -2,37 +2,59 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Sequence
 
-from drillyard.drills.reports.statistics import CONFIDENCE, Campaign, MilestoneTimes
+from drillyard.drills.grading import Grade
+from drillyard.drills.reports.score_text import format_score
+from drillyard.drills.reports.statistics import (
+    CONFIDENCE,
+    Campaign,
+    GroupKey,
+    MilestoneTimes,
+    summarise_by_drill,
+    summarise_grades,
+)
 
 CONFIDENCE_LABEL = f"{100 * CONFIDENCE:.0f} %"
+CHARGE_LABELS = {"requests_s": "bad-request cost", "goal_s": "unmet-goal cost", "excess_s": "cost above allowance"}
 _MILESTONE_COLUMNS = ("detected", "diagnosed", "restored")
 
 
-def summary_table_lines(campaigns: Mapping[str, Campaign]) -> Iterator[str]:
+def summary_table_lines(trials: Sequence[tuple[GroupKey, Grade]]) -> Iterator[str]:
     """Yield a table with a row per drill and a total row. Times are not aggregated across drills."""
-    rows: list[tuple[str, ...]] = [("drill", "passed", f"{CONFIDENCE_LABEL} interval", *_MILESTONE_COLUMNS, "void")]
-    for drill, found in campaigns.items():
-        times = (format_median(found.times[name]) for name in _MILESTONE_COLUMNS)
-        rows.append((drill, format_pass_count(found), format_rate_interval(found), *times, str(found.void)))
-    if len(campaigns) > 1:
-        counts = [(campaign.passed, campaign.counted, campaign.void) for campaign in campaigns.values()]
-        passed, counted, void = map(sum, zip(*counts, strict=True))
-        total = Campaign(passed, counted, void, {})
+    drills, total = summarise_by_drill(trials), summarise_grades(trials)
+    rows = [["drill", "passed", f"{CONFIDENCE_LABEL} interval", "score", *_MILESTONE_COLUMNS, "void"]]
+    for name, found in [*drills.items(), *([("total", total)] if len(drills) > 1 else [])]:
+        times = ("" if found is total else format_median(found.times[clock]) for clock in _MILESTONE_COLUMNS)
         rows.append(
-            (
-                "total",
-                format_pass_count(total),
-                format_rate_interval(total),
-                *("" for _ in _MILESTONE_COLUMNS),
-                str(void),
-            )
+            [
+                name,
+                format_pass_count(found),
+                format_rate_interval(found),
+                format_score_cell(found.mean_score),
+                *times,
+                str(found.void),
+            ]
         )
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     for row in rows:
         yield "  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip()
     yield "Times are medians from the start of the incident. Trials that never reached a milestone rank last."
+    yield from (f"{name}: {value}" for name, value in score_rows(total).items() if value)
+
+
+def score_rows(found: Campaign) -> dict[str, str]:
+    """Return the mean score and what a passing trial was charged on average, by label. Unknown values are empty."""
+    charges = found.mean_charges
+    return {
+        "mean score": format_score_cell(found.mean_score),
+        f"{CONFIDENCE_LABEL} score interval": " to ".join(map(format_score_cell, found.score_interval or ())),
+        **{f"{label} per pass": f"{charges[name]:.1f} s" if charges else "" for name, label in CHARGE_LABELS.items()},
+    }
+
+
+def format_score_cell(score: float | None) -> str:
+    return "" if score is None else format_score(score)
 
 
 def format_pass_rate(found: Campaign) -> str:
