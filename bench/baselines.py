@@ -1,4 +1,4 @@
-"""Measure the pass rates of the built-in operators on the `oncall` suite, for the baseline table in the README."""
+"""Measure the built-in operators' pass rates and mean scores on the `oncall` suite, for the table in the README."""
 
 from __future__ import annotations
 
@@ -23,16 +23,21 @@ def figure(operator: str, score: str) -> Figure:
     return Figure(f"baseline-{operator}-{score}", f"`{operator}` on `oncall`: {score}", "%", is_rate=True)
 
 
+def mean_score_figure(operator: str) -> Figure:
+    return Figure(f"baseline-{operator}-score", f"`{operator}` on `oncall`: mean score", "", is_rate=True)
+
+
 def measure(results: Results) -> None:
     with tempfile.TemporaryDirectory(prefix="drillyard-bench-") as name:
         folder, seed = Path(name), 1 + len(results.samples.get(figure("none", "passed"), ()))
         text = f'suite = "oncall"\noperators = {list(OPERATORS)}\nseed = {seed}\n'
         (folder / "c.toml").write_text(text, encoding="utf-8")
         campaigns.start_campaign_command(folder, "run", "c.toml", "-o", "out").wait()
-        record_pass_rates(campaigns.read_campaign_output(folder), results)
+        record_results(campaigns.read_campaign_output(folder), results)
 
 
-def record_pass_rates(report: Mapping[str, Any], results: Results) -> None:
+def record_results(report: Mapping[str, Any], results: Results) -> None:
     for one in report["operators"]:
+        results.add(mean_score_figure(one["operator"]), one["mean_score"])
         for name, score in {"passed": one, **one["scores"]}.items():
             results.add(figure(one["operator"], name), 100 * score["passed"] / one["counted"])

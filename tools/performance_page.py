@@ -5,7 +5,7 @@ and `<!-- end -->`, where BLOCK is one of:
 
     machine [BENCH]  the date, machine and commit of the measurement
     headlines        the summary table for the README
-    baselines        the pass rates of the built-in operators
+    baselines        the pass rates and mean scores of the built-in operators
     table NAME       the figures listed in `TABLES[NAME]`
     sizes BENCH      a parameter sweep, with one column per size
 
@@ -191,12 +191,15 @@ def _format_headlines(_: str, results: SavedResults) -> str:
 def _format_baselines(_: str, results: SavedResults) -> str:
     rates = {row["key"]: row["median"] for row in _all_rows(results)}
     lines = [
-        f"| Operator | Strategy | {' | '.join(baselines.SCORES).title()} |",
-        f"| --- | --- |{' ---: |' * len(baselines.SCORES)}",
+        f"| Operator | Strategy | Mean score | {' | '.join(baselines.SCORES).title()} |",
+        f"| --- | --- | ---: |{' ---: |' * len(baselines.SCORES)}",
     ]
     for name, about in baselines.OPERATORS.items():
         cells = (f"{rates[baselines.figure(name, score).key]:.0f} %" for score in baselines.SCORES)
-        lines.append(f"| `{name}` | {about} | {' | '.join(cells)} |")
+        mean = rates.get(baselines.mean_score_figure(name).key)
+        lines.append(
+            f"| `{name}` | {about} | {'not measured' if mean is None else f'{mean:.2f}'} | {' | '.join(cells)} |"
+        )
     return "\n".join(lines)
 
 
