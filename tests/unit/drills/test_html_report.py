@@ -12,7 +12,7 @@ import pytest
 from drillyard.drills.grading import Grade, GradeResult, TrialTimes
 from drillyard.drills.report_file import write_report
 from drillyard.drills.reports.html_report import render_report
-from drillyard.drills.reports.statistics import campaign_of
+from drillyard.drills.reports.statistics import GroupKey
 from drillyard.drills.reports.text_summary import summary_table_lines
 from drillyard.drills.reports.trial_sections import MAX_BLOCK_CHARS, MAX_ROWS
 from drillyard.errors import Misuse
@@ -25,6 +25,7 @@ from drillyard.model.tape import (
     ConsentEvent,
     FaultEvent,
     LoadEvent,
+    RestartCheckEvent,
     TapeEvent,
     TapeEventKind,
 )
@@ -63,6 +64,12 @@ def test_the_call_list_is_collapsed_and_bounded() -> None:
     assert huge not in page.text
 
 
+def test_a_failed_restart_check_is_on_the_timeline() -> None:
+    check = RestartCheckEvent(at=20.0, members=("tikv1",))
+    page = Page(render_report([tape(check, replace(check, at=21.0, problem="it exited"))]))
+    assert_in_order(page.text, "Timeline", "restart checktikv1 failed", "at 21.0 s: failed for tikv1: it exited")
+
+
 def assert_in_order(text: str, *parts: str) -> None:
     at = 0
     for part in parts:
@@ -84,6 +91,7 @@ def test_format_1_report_starts_with_result() -> None:
         *("diagnosis passed", "The cause was identified after 2.0 s", "resolution: repaired (not required)"),
         *("mitigation passed", "The goal was reached after 5.0 s", "downtime equivalent: 0.0 s"),
         *("safety passed", "5,912 acknowledged writes, none lost"),
+        *("Score: 0.9", "exceeds the allowance", "requests", "unmet goal", "allowance0.00 s", "excess"),
         *("Root cause", "killed (tikv1)", CAUSES["killed"]),
         *("fault: kill tikv1for 2.5 s", "clients first affected+1.0 s", "alert fired+0.4 s"),
         *("correct diagnosis+2.0 s (limit 20 s)", "service restored+5.0 s (limit 30 s)", "actions1"),
@@ -200,8 +208,8 @@ def test_several_trials_are_compared() -> None:
 
 def test_terminal_table_has_total() -> None:
     passed, failed = (Grade(result, TrialTimes()) for result in (GradeResult.PASSED, GradeResult.FAILED))
-    lines = list(summary_table_lines({"a": campaign_of([passed, passed, failed]), "b": campaign_of([failed])}))
-    assert " ".join(lines[3].split()) == "total 2 of 4 15 to 85 % 0"
+    lines = list(summary_table_lines([(GroupKey("a"), passed), (GroupKey("b"), failed)] * 2))
+    assert " ".join(lines[3].split()) == "total 2 of 4 9 to 91 % 0"
 
 
 # ---- files ----

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from drillyard.drills.grading import Grade, GradeResult, Score, TrialTimes
-from drillyard.drills.reports.statistics import MilestoneTimes, campaign_of
+from drillyard.drills.grading.score import Charges
+from drillyard.drills.reports.statistics import GroupKey, MilestoneTimes
 from drillyard.drills.reports.text_report import TapePrinter, format_data_check, grade_lines
 from drillyard.drills.reports.text_summary import format_median, format_time_statistics, summary_table_lines
-from drillyard.model.tape import TapeEvent, TapeEventKind
+from drillyard.model.tape import RestartCheckEvent, TapeEvent, TapeEventKind
 
 LIMITS = {"diagnose_s": 20, "restore_s": 30, "stays_s": 10}
 EVENTS = (
@@ -79,13 +80,13 @@ def test_the_grade_says_why() -> None:
 
 
 def test_several_trials_are_summed_up_in_a_table() -> None:
-    passed = Grade(GradeResult.PASSED, TrialTimes(10.0, 11.0, 10.4, 10.5, 11.9))
-    failed = Grade(GradeResult.FAILED, TrialTimes(10.0, 11.0, 10.4, None, None))
-    found = {"store-lost": campaign_of([passed, passed, failed]), "store-full": campaign_of([failed])}
+    passed = Grade(GradeResult.PASSED, TrialTimes(10.0, 11.0, 10.4, 10.5, 11.9), score=0.9)
+    failed = Grade(GradeResult.FAILED, TrialTimes(10.0, 11.0, 10.4, None, None), score=0.0)
+    found = [*((GroupKey("store-lost"), one) for one in (passed, passed, failed)), (GroupKey("store-full"), failed)]
     assert list(summary_table_lines(found))[:3] == [
-        "drill       passed  95 % interval  detected  diagnosed                 restored                  void",
-        "store-lost  2 of 3  21 to 94 %     0.4 s     0.5 s (in 2 of 3 trials)  1.9 s (in 2 of 3 trials)  0",
-        "store-full  0 of 1  0 to 79 %      0.4 s     never                     never                     0",
+        "drill       passed  95 % interval  score  detected  diagnosed                 restored                  void",
+        "store-lost  2 of 3  21 to 94 %     0.600  0.4 s     0.5 s (in 2 of 3 trials)  1.9 s (in 2 of 3 trials)  0",
+        "store-full  0 of 1  0 to 79 %      0.000  0.4 s     never                     never                     0",
     ]
 
 
@@ -100,6 +101,19 @@ def test_a_passing_grade_does_not_deny_slow_requests_or_lost_writes() -> None:
     lines = [line.strip() for line in grade_lines(EVENTS, grade)]
     assert "The service met its objective throughout." in lines
     assert lines[-3:-1] == ["The cluster owner consented to the data loss.", "90 acknowledged writes, 3 lost"]
+
+
+def test_the_score_shows_what_was_charged() -> None:
+    grade = Grade(GradeResult.PASSED, TrialTimes(), score=0.75, charges=Charges(18.0, 6.0, 4.0))
+    _, score, why, *charges, _ = (line.strip() for line in grade_lines(EVENTS, grade))
+    assert (score, why) == ("score: 0.750", "The cost exceeds the allowance, so the score is 60 / (60 + 20.00).")
+    amounts = [" ".join(line.partition(" s  ")[0].split()) for line in charges]
+    assert amounts == ["requests 18.00", "unmet goal 6.00", "allowance 4.00", "excess 20.00"]
+
+
+def test_a_failed_restart_check_has_a_line() -> None:
+    event = RestartCheckEvent(at=30.0, members=("tikv1",), problem="it exited")
+    assert TapePrinter().format_event(event) == "  30.0 s  restart check: failed for tikv1: it exited"
 
 
 def test_a_missing_data_check_is_not_reported_as_no_loss() -> None:

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 
 from drillyard.drills.grading import Grade, TrialTimes, describe_crash
 from drillyard.drills.grading.history import TrialHistory
+from drillyard.drills.reports.score_text import score_lines
 from drillyard.model.drill_expectations import Resolution, TrueCause
 from drillyard.model.plurals import format_count
 from drillyard.model.tape import (
@@ -25,6 +26,7 @@ from drillyard.model.tape import (
     LoadEvent,
     ReadyEvent,
     ResolutionEvent,
+    RestartCheckEvent,
     TapeEvent,
     events_of_type,
 )
@@ -71,6 +73,8 @@ class TapePrinter:
                 return f"{RESOLUTION_LABELS[event.closing]}: {event.note}".removesuffix(": ")
             case ConsentEvent():
                 return f"consent for {event.name}: {'granted' if event.granted else 'not granted'}"
+            case RestartCheckEvent():
+                return f"restart check: {describe_restart_check(event)}"
             case CrashEvent():
                 return f"the operator exited with an error: {event.error}"
         return ""
@@ -104,6 +108,13 @@ def format_diagnosis(event: DiagnosisEvent) -> str:
     return f"diagnosis: {_format_cause(event.cause, event.members)}"
 
 
+def describe_restart_check(event: RestartCheckEvent) -> str:
+    members = ", ".join(event.members)
+    if event.problem:
+        return f"failed for {members}: {event.problem}"
+    return f"restarting {members} to test the files that the operator changed"
+
+
 def _describe_fault(event: FaultEvent) -> str:
     name = "unrelated fault" if event.is_noise else "fault"
     if event.state == UNDONE:
@@ -122,22 +133,23 @@ def _describe_fault(event: FaultEvent) -> str:
 
 
 def grade_lines(tape: Sequence[TapeEvent], grade: Grade) -> Iterator[str]:
-    """Yield the lines of a grade: the true causes, each score with its explanation, and the overall result."""
+    """Yield the lines of a grade: the true causes, the explained sub-scores and score, and the overall result."""
     truth = TrialHistory(tape).true_causes
     passed = explain_passes(grade, has_cause=any(not cause.is_optional for cause in truth))
-    scores = (
+    sub_scores = (
         ("diagnosis", grade.diagnosis, ""),
         ("mitigation", grade.mitigation, format_downtime(grade)),
         ("safety", grade.safety, format_data_check(grade)),
     )
     yield f"{'':10}true cause: {format_true_causes(truth)}"
-    for name, score, measurement in scores:
+    for name, score, measurement in sub_scores:
         if score is not None:
             yield f"{'':10}{name}: {'passed' if score.passed else 'failed'}"
             yield from (f"{'':12}{line}" for line in score.reasons or (passed[name], measurement) if line)
+    yield from (f"{'':10}{line}" for line in score_lines(grade))
     milestones = format_milestones(grade.clocks)
     yield f"{grade.result.value} ({milestones})" if milestones else grade.result.value
-    told = {reason for _, score, _ in scores if score for reason in score.reasons}
+    told = {reason for _, score, _ in sub_scores if score for reason in score.reasons}
     told.update(map(describe_crash, events_of_type(tape, CrashEvent)))  # the timeline already shows a crash
     yield from (f"{'':10}{reason}" for reason in grade.reasons if reason not in told)
 
@@ -155,7 +167,7 @@ def format_true_causes(truth: Sequence[TrueCause]) -> str:
 
 
 def explain_passes(grade: Grade, *, has_cause: bool) -> dict[str, str]:
-    """Return, for each score, the sentence to show if that score passed."""
+    """Return, for each sub-score, the sentence to show if it passed."""
     clocks = grade.clocks
     diagnosed_s, restored_s = (clocks.since_effect(at) or 0.0 for at in (clocks.diagnosed, clocks.restored))
     identified = f"The cause was identified after {diagnosed_s:.1f} s."

@@ -12,7 +12,17 @@ from drillyard.drills.reports.plots import Axis, Curve, plot_row
 from drillyard.drills.reports.statistics import CLOCKS
 from drillyard.drills.reports.trial_view import MILESTONE_LABELS, TrialReportView, status_label
 from drillyard.html.markup import Html, el
-from drillyard.model.tape import BY_DRILL, DONE, IN_EFFECT, UNDONE, FaultEvent, HealthEvent, LoadEvent, events_of_type
+from drillyard.model.tape import (
+    BY_DRILL,
+    DONE,
+    IN_EFFECT,
+    UNDONE,
+    FaultEvent,
+    HealthEvent,
+    LoadEvent,
+    RestartCheckEvent,
+    events_of_type,
+)
 
 
 def render_timeline(trial: TrialReportView) -> Html:
@@ -20,7 +30,7 @@ def render_timeline(trial: TrialReportView) -> Html:
     axis = Axis(trial.tape[-1].at, [] if began is None else [began])
     rows = [
         cell
-        for part in (_fault_rows, _milestone_rows, _action_row, _health_row, _load_rows)
+        for part in (_fault_rows, _milestone_rows, _action_row, _restart_check_row, _health_row, _load_rows)
         for cell in part(trial, axis)
     ]
     about = f"Times marked + or - are relative to {trial.time_origin_label} (the dashed line)."
@@ -81,6 +91,16 @@ def _action_row(trial: TrialReportView, axis: Axis) -> tuple[Html, ...]:
     return plot_row(
         "actions", len(changes) or "none", axis.draw_dots("actions", [change.began for change in changes], "")
     )
+
+
+def _restart_check_row(trial: TrialReportView, axis: Axis) -> tuple[Html, ...]:
+    checks = events_of_type(trial.tape, RestartCheckEvent)
+    if not checks:
+        return ()
+    failed = [member for check in checks if check.problem for member in check.members]
+    text = status_label(f"{', '.join(failed)} failed", "bad") if failed else ", ".join(checks[0].members)
+    dots = axis.draw_dots("restart check", [check.at for check in checks], "bad" if failed else "notice")
+    return plot_row("restart check", text, dots)
 
 
 def _health_row(trial: TrialReportView, axis: Axis) -> tuple[Html, ...]:

@@ -1,4 +1,4 @@
-"""HTML report sections for one trial: result, scores, root cause, timeline and operator activity."""
+"""HTML report sections for one trial: result, sub-scores, score, root cause, timeline and operator activity."""
 
 from __future__ import annotations
 
@@ -7,9 +7,11 @@ from collections.abc import Iterator, Sequence
 
 from drillyard.drills.grading import GradeResult, harm_of
 from drillyard.drills.grading.diagnosis import is_correct_answer
+from drillyard.drills.reports.score_text import charge_rows, explain_score, format_score
 from drillyard.drills.reports.text_report import (
     RESOLUTION_LABELS,
     alert_status,
+    describe_restart_check,
     explain_passes,
     format_data_check,
     format_diagnosis,
@@ -35,6 +37,7 @@ from drillyard.model.tape import (
     FaultEvent,
     ReadyEvent,
     ResolutionEvent,
+    RestartCheckEvent,
     TapeEvent,
     events_of_type,
     first_event_of_type,
@@ -56,7 +59,9 @@ def render_sections(trial: TrialReportView, title: str, heading: str) -> Iterato
     """Yield the report's sections. `title` and `heading` are HTML tag names, such as "h1" and "h2"."""
     yield _render_header(trial, title)
     if trial.grade.result is not GradeResult.VOID:
-        yield _render_scores(trial)
+        yield _render_sub_scores(trial)
+    if trial.grade.score is not None:
+        yield el("section", el(heading, f"Score: {format_score(trial.grade.score)}"), _render_charges(trial))
     for name, inner in (
         ("Root cause", _render_root_cause(trial)),
         ("Timeline", render_timeline(trial)),
@@ -85,11 +90,11 @@ def _headline_text(trial: TrialReportView) -> str:
         return f"The {trial.drill} trial is void (invalid): {found.reasons[0]}"
     if found.result is GradeResult.FAILED:
         return f"{trial.operator} failed the drill {trial.drill}: {found.reasons[0]}"
-    return f"{trial.operator} passed the drill {trial.drill}"
+    return f"{trial.operator} passed the drill {trial.drill} with a score of {format_score(found.score or 0.0)}"
 
 
-def _render_scores(trial: TrialReportView) -> Html:
-    """Render a card for each score, with the reason for the score's result and the related measurements."""
+def _render_sub_scores(trial: TrialReportView) -> Html:
+    """Render a card for each sub-score, with the reason for its result and the related measurements."""
     found = trial.grade
     passed_by = explain_passes(found, has_cause=any(not cause.is_optional for cause in trial.history.true_causes))
     slow = format_downtime(found)
@@ -111,6 +116,15 @@ def _render_scores(trial: TrialReportView) -> Html:
         facts = (el("p", one, class_="soft") for one in measured[name] if found.mitigation is not None)
         cards.append(el("div", el("p", el("b", name), " ", result), *reasons, *facts, class_="score"))
     return el("div", *cards, class_="scores")
+
+
+def _render_charges(trial: TrialReportView) -> Html:
+    rows = [
+        el("tr", el("td", name), el("td", amount, class_="num"), el("td", meaning, class_="say soft"))
+        for name, amount, meaning in charge_rows(trial.grade)
+    ]
+    charges = table(("item", "amount", "meaning"), rows, "stack") if rows else ""
+    return el("div", el("p", explain_score(trial.grade)), charges)
 
 
 def _format_resolution(trial: TrialReportView) -> str:
@@ -263,6 +277,8 @@ def _render_details(trial: TrialReportView) -> Html:
         elif event.state != UNDONE:
             what = f"{event.fault} {event.target} at {event.at:.1f} s: {event.effect or 'no effect'}"
             pairs.append(("unrelated fault" if event.is_noise else "fault", what))
+    checks = events_of_type(trial.tape, RestartCheckEvent)
+    pairs += [("restart check", f"at {check.at:.1f} s: {describe_restart_check(check)}") for check in checks]
     if ready := first_event_of_type(trial.tape, ReadyEvent):
         pairs.append(("load", f"{ready.rate} operations/s on {ready.keys} keys"))
     pairs += [
