@@ -22,6 +22,7 @@ from drillyard.drills.grading import GradeResult
 from drillyard.drills.run import TrialRequest, grade_tape, run_drill
 from drillyard.drills.trial import solution_requests
 from drillyard.drills.trial.tape_file import LiveTape
+from drillyard.integrations.metrics import trial_metrics
 from drillyard.operators.registry import Operator
 from drillyard.operators.session import OperatorSession
 from drillyard.operators.transports import http_api
@@ -89,9 +90,11 @@ def test_the_reward_is_the_grade(programs: Path, tasks: Path, tmp_path: Path, ag
     (trial,) = job.glob("oncall-*")
     result = json.loads((trial / "result.json").read_text())
     assert result["exception_info"] is None, result["exception_info"]
-    assert result["verifier_result"]["rewards"] == {"reward": reward}, (trial / "verifier/test-stdout.txt").read_text()
+    rewards = result["verifier_result"]["rewards"]
+    assert rewards["reward"] == reward, (trial / "verifier/test-stdout.txt").read_text()
     graded = grade_tape(trial / "artifacts" / "trial" / "tape.jsonl")
     assert graded.grade.result is (GradeResult.PASSED if reward else GradeResult.FAILED)
+    assert rewards == {"reward": reward, **trial_metrics(graded.grade)}
     assert "another container" in graded.trial.separation
     assert left == []
 

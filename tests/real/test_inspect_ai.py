@@ -38,6 +38,8 @@ def calls():
     member = pages[0]["text"].split()[0]
     yield "logs", {"member": "tikv99"}
     yield "logs", {"member": 1}
+    for _ in range(4 if sys.argv[2:] else 0):  # a late repair costs points
+        yield "wait", {"seconds": 20}
     yield "diagnose", {"cause": "port-taken", "members": [member]}
     yield "end_process", {"member": member, "reason": "it has the store's port"}
     yield "start", {"member": member}
@@ -59,7 +61,7 @@ eval(
     "drillyard/oncall",
     model=get_model("mockllm/model", custom_outputs=reply),
     solver=react(tools=tools(), submit=False) if sys.argv[1] == "react" else None,
-    task_args={"drills": "port-taken"},
+    task_args={"drills": "port-taken", "reward": sys.argv[2]} if sys.argv[2:] else {"drills": "port-taken"},
     display="none",
     log_format="json",
     ctl_server=False,
@@ -122,7 +124,7 @@ def test_a_model_that_repairs_is_correct(user: User, solver: str) -> None:
     log = user.log_of("python", "-c", REPAIRING, solver)
 
     (sample,) = log["samples"]
-    (score,) = sample["scores"].values()
+    score = sample["scores"]["grade"]
     assert score["value"] == "C", score
     assert log["results"]["scores"][0]["metrics"]["accuracy"]["value"] == 1
     assert [score["metadata"][name] for name in ("diagnosis", "mitigation", "safety")] == [True, True, True]
@@ -142,12 +144,27 @@ def test_a_model_that_repairs_is_correct(user: User, solver: str) -> None:
     assert {one["name"]: one["parameters"] for one in given} == {one.name: one.schema for one in ours}
 
 
+def means_of(log: dict[str, Any]) -> dict[str, float]:
+    return {one["name"]: one["metrics"]["mean"]["value"] for one in log["results"]["scores"][1:]}
+
+
+def test_the_score_can_be_the_reward(user: User) -> None:
+    log = user.log_of("python", "-c", REPAIRING, "ours", "score")
+
+    found = log["samples"][0]["scores"]["grade"]
+    score = grade_tape(Path(found["metadata"]["tape"])).grade.score
+    assert 0 < found["value"] == score < 1
+    assert log["results"]["scores"][0]["metrics"]["accuracy"]["value"] == score
+    assert means_of(log) == {"passed": 1, "score": score, "diagnosis": 1, "mitigation": 1, "safety": 1}
+
+
 def test_a_model_that_does_nothing_is_incorrect(user: User) -> None:
     log = user.log_of("inspect", "eval", "drillyard/oncall", "-T", "drills=port-taken,bad-config", *OPTIONS)
 
     scores = {sample["id"]: next(iter(sample["scores"].values())) for sample in log["samples"]}
     assert {name: score["value"] for name, score in scores.items()} == {"port-taken-1": "I", "bad-config-1": "I"}
     assert [score["metadata"]["mitigation"] for score in scores.values()] == [False, False]
+    assert means_of(log) == {"passed": 0, "score": 0, "diagnosis": 0, "mitigation": 0, "safety": 1}
     assert user.leftovers() == []
 
 

@@ -1,8 +1,9 @@
 """Exposes the drill suites as Inspect tasks, as in `inspect eval drillyard/oncall`. Requires the `inspect` extra.
 
 Each sample is a virtual-time trial in its own subprocess. The task's setup step starts the trial and gives the model
-its tools, so any solver can be used. An Inspect agent needs `tools()` passed explicitly. The scorer waits for the
-trial to finish and reports Drillyard's grade. A void trial is left unscored.
+its tools, so any solver can be used. An Inspect agent needs `tools()` passed explicitly. The scorers wait for the
+trial to finish: `grade` reports the main value, and `details` the score and the sub-scores. A void trial is left
+unscored.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ import msgspec
 from inspect_ai import Task, task
 from inspect_ai.dataset import Sample
 from inspect_ai.model import ChatMessageUser
-from inspect_ai.scorer import CORRECT, INCORRECT, Score, Scorer, Target, accuracy, scorer, stderr
+from inspect_ai.scorer import CORRECT, INCORRECT, Score, Scorer, Target, accuracy, mean, scorer, stderr
 from inspect_ai.solver import Generate, Solver, TaskState, solver
 from inspect_ai.tool import ToolDef, ToolError, ToolParams
 from inspect_ai.util import store
@@ -36,14 +37,15 @@ from drillyard.campaigns.records import (
     TrialJob,
     TrialResult,
 )
-from drillyard.campaigns.summary import SCORES
 from drillyard.clients.calls import CallFailed
 from drillyard.clients.http import HttpClient
 from drillyard.drills import catalogue
 from drillyard.drills.grading import GradeResult
+from drillyard.drills.reports.score_text import score_lines
 from drillyard.drills.run import create_tape_file, tapes_directory
 from drillyard.errors import Misuse
 from drillyard.health.causes.catalogue import CAUSES
+from drillyard.integrations.metrics import METRICS, PASS_REWARD, SCORE_REWARD, SUB_SCORES, trial_metrics
 from drillyard.operators.tools import RESOLUTION_BY_TOOL, Tool, action_tools, trial_tools
 from drillyard.runtimes.registry import VIRTUAL
 
@@ -61,6 +63,16 @@ class _Trial:
         self.process: process.TrialProcess
         self.address: str | None = None
         self.is_over = False
+        self._outcome: tuple[TrialResult, Path] | None = None
+
+    async def finish(self) -> tuple[TrialResult, Path]:
+        """Finish the trial if it is still running, and return its result and the path of its saved tape."""
+        if self._outcome is None:
+            self.process.notify_operator_finished()
+            files = await self.process.wait_for_files()
+            result = msgspec.json.decode(files[RESULT], type=TrialResult)
+            self._outcome = result, await asyncio.to_thread(_save_tape, result.key.drill, files[TAPE])
+        return self._outcome
 
     async def call(self, name: str, arguments: dict[str, Any]) -> str:
         """Call a session tool and return its result as text.
@@ -106,24 +118,24 @@ def _to_inspect_tool(tool: Tool) -> Any:
 
 
 @task(name="basics")
-def basics(drills: str | Sequence[str] = (), seed: int = 1, trials: int = 1) -> Task:
+def basics(drills: str | Sequence[str] = (), seed: int = 1, trials: int = 1, reward: str = PASS_REWARD) -> Task:
     """The `basics` suite: eight drills, each with one obvious fault."""
-    return _build_task("basics", drills, seed, trials)
+    return _build_task("basics", drills, seed, trials, reward)
 
 
 @task(name="oncall")
-def oncall(drills: str | Sequence[str] = (), seed: int = 1, trials: int = 1) -> Task:
+def oncall(drills: str | Sequence[str] = (), seed: int = 1, trials: int = 1, reward: str = PASS_REWARD) -> Task:
     """The `oncall` suite: fifty drills based on past TiKV incidents and bugs."""
-    return _build_task("oncall", drills, seed, trials)
+    return _build_task("oncall", drills, seed, trials, reward)
 
 
 @task(name="oncall-hard")
-def oncall_hard(drills: str | Sequence[str] = (), seed: int = 1, trials: int = 10) -> Task:
+def oncall_hard(drills: str | Sequence[str] = (), seed: int = 1, trials: int = 10, reward: str = PASS_REWARD) -> Task:
     """The `oncall-hard` suite, in which each trial combines two drills."""
-    return _build_task("oncall-hard", drills, seed, trials)
+    return _build_task("oncall-hard", drills, seed, trials, reward)
 
 
-def _build_task(suite: str, drills: str | Sequence[str], seed: int, trials: int) -> Task:
+def _build_task(suite: str, drills: str | Sequence[str], seed: int, trials: int, reward: str) -> Task:
     names = ([drills] if isinstance(drills, str) else drills) or catalogue.names(suite)
     if unknown := [name for name in names if name not in catalogue.names(suite)]:
         raise Misuse(f"there is no drill {unknown[0]!r} in {suite}", f"see `drillyard drill list --suite {suite}`")
@@ -138,7 +150,7 @@ def _build_task(suite: str, drills: str | Sequence[str], seed: int, trials: int)
         samples,
         setup=start_trial(),
         solver=on_call(),
-        scorer=grade(),
+        scorer=[grade(reward), details()],
         cleanup=_end_trial,
         message_limit=MAX_MESSAGES,
         version=catalogue.VERSIONS[suite],
@@ -189,29 +201,51 @@ def on_call() -> Solver:
 
 
 @scorer(metrics=[accuracy(), stderr(cluster="drill")])
-def grade() -> Scorer:
-    """Return a scorer that finishes the trial and reports Drillyard's grade."""
+def grade(reward: str = PASS_REWARD) -> Scorer:
+    """Return a scorer that reports whether the trial passed or, with `reward="score"`, its score from 0 to 1."""
+    if reward not in (PASS_REWARD, SCORE_REWARD):
+        raise Misuse(f"unknown reward {reward!r}", f"use {PASS_REWARD} or {SCORE_REWARD}")
 
     async def score(state: TaskState, target: Target) -> Score:
-        if state.uuid not in _trials:
-            raise Misuse(
-                "a trial can be scored only during the evaluation that runs it",
-                "grade its tape with `drillyard drill grade`",
-            )
-        trial = _trials[state.uuid].process
-        trial.notify_operator_finished()
-        files = await trial.wait_for_files()
-        result = msgspec.json.decode(files[RESULT], type=TrialResult)
-        found, tape = result.grade, await asyncio.to_thread(_save_tape, result.key.drill, files[TAPE])
-        metadata = {name: one.passed if (one := getattr(found, name)) else None for name in SCORES}
+        result, tape = await _finish_trial(state)
+        found = result.grade
+        metadata = {name: one.passed if (one := getattr(found, name)) else None for name in SUB_SCORES}
+        metadata |= {"score": found.score, "charges": msgspec.to_builtins(found.charges)}
         metadata |= {name: getattr(result, name) for name in ("seed", "suite", "drill_hash", "isolation", "calls")}
         metadata |= {"runtime": result.terms.runtime, "tape": str(tape)}
         about = {"answer": found.closing, "explanation": "\n".join(found.reasons), "metadata": metadata}
         if found.result is GradeResult.VOID:
             return Score.unscored(**about)
+        if reward == SCORE_REWARD:
+            return Score(value=found.score, **about)
         return Score(value=CORRECT if found.result is GradeResult.PASSED else INCORRECT, **about)
 
     return score
+
+
+@scorer(metrics={name: [mean(), stderr(cluster="drill")] for name in METRICS})
+def details() -> Scorer:
+    """Return a scorer that reports the result, the score and the three sub-scores as numbers.
+
+    Metrics over the metadata of `grade` would not do, because Inspect averages only values across epochs.
+    """
+
+    async def score(state: TaskState, target: Target) -> Score:
+        result, _ = await _finish_trial(state)
+        if result.grade.result is GradeResult.VOID:
+            return Score.unscored()
+        return Score(value=trial_metrics(result.grade), explanation="\n".join(score_lines(result.grade)))
+
+    return score
+
+
+async def _finish_trial(state: TaskState) -> tuple[TrialResult, Path]:
+    if state.uuid not in _trials:
+        raise Misuse(
+            "a trial can be scored only during the evaluation that runs it",
+            "grade its tape with `drillyard drill grade`",
+        )
+    return await _trials[state.uuid].finish()
 
 
 def _save_tape(drill: str, tape: str) -> Path:

@@ -1,14 +1,18 @@
 """Tests for the files that `render harbor` writes, its input validation, and the container's drill version check."""
 
+import json
 import os
 import tomllib
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from drillyard.cli import main
 from drillyard.drills import catalogue
+from drillyard.drills.grading import grade
 from drillyard.integrations.harbor import container, tasks
+from tests.support.trial_tapes import tape
 
 
 @pytest.fixture(autouse=True)
@@ -67,6 +71,26 @@ def test_nothing_is_overwritten(name):
 
     assert render("store-lost") == 2
     assert list(Path("harbor").rglob("*")) == [Path("harbor", name)]
+
+
+@pytest.mark.parametrize("choice", container.REWARDS)
+def test_the_verifier_writes_the_chosen_rewards(choice, monkeypatch):
+    assert render("store-lost", "--reward", choice) == 0
+    (task,) = Path("harbor/tasks").glob("*/task.toml")
+    for name, value in tomllib.loads(task.read_text())["verifier"]["env"].items():
+        monkeypatch.setenv(name, value)
+    trial = SimpleNamespace(events=tape(), grade=grade(tape()))
+    monkeypatch.setattr(container, "grade_tape", lambda _: trial)
+    monkeypatch.setattr(container, "REWARD", Path("reward.txt"))
+
+    container.main(["grade"])
+
+    assert 0 < trial.grade.score < 1
+    reward = trial.grade.score if choice == "score" else 1
+    assert Path("reward.txt").read_text() == f"{reward}\n"
+    metrics = {"reward": reward, "passed": 1, "score": trial.grade.score, "diagnosis": 1, "mitigation": 1, "safety": 1}
+    written = [json.loads(path.read_text()) for path in Path().glob("reward.json")]
+    assert written == ([] if choice == "pass-only" else [metrics])
 
 
 def test_image_with_different_drill_version_is_rejected():

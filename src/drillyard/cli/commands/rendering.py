@@ -182,12 +182,20 @@ def render_grafana(output: str, prometheus: str, interval: int) -> int:
     default=1,
 )
 @option("--trials", help="Number of tasks per drill.", metavar="N", type=click.IntRange(1, 100), default=1)
+@option(
+    "--reward",
+    help="The main reward: 1 or 0 (pass), or the score from 0 to 1. pass-only omits the extra metrics, so that Harbor "
+    "computes pass@k.",
+    metavar="pass|score|pass-only",
+    type=click.Choice(["pass", "score", "pass-only"]),
+    default="pass",
+)
 @option("--image", help="Drillyard container image (default: drillyard:VERSION).", metavar="IMAGE")
 @option(
     "--agent-image", help="Container image for the agent. Must include curl (default: python:3.12).", metavar="IMAGE"
 )
 def render_harbor(
-    drills: tuple[str, ...], suite: str | None, output: str, seed: int, trials: int, **images: Any
+    drills: tuple[str, ...], suite: str | None, output: str, seed: int, trials: int, **options: Any
 ) -> int:
     """Export drills as tasks for the Harbor agent harness."""
     if drills and suite:
@@ -203,11 +211,11 @@ def render_harbor(
     from drillyard.output import console
 
     command, _ = begin_command("render", False)
-    folder, image = Path(output), images["image"] or tasks.IMAGE
+    folder, image = Path(output), options["image"] or tasks.IMAGE
 
     def write() -> int:
         names, rounds = drills or catalogue.names(suite or "oncall"), range(seed, seed + trials)
-        files = tasks.task_files(names, rounds, image, images["agent_image"] or tasks.AGENT_IMAGE)
+        files = tasks.task_files(names, rounds, image, options["agent_image"] or tasks.AGENT_IMAGE, options["reward"])
         for place in (folder / "tasks", folder / "image"):
             if os.path.lexists(place):
                 raise Misuse(f"{place} already exists", "remove it, or choose another --output")

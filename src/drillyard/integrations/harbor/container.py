@@ -25,6 +25,7 @@ from drillyard.drills.reports.text_report import grade_lines
 from drillyard.drills.run import TrialRequest, grade_tape, run_drill
 from drillyard.drills.trial import solution_requests
 from drillyard.drills.trial.tape_file import LiveTape
+from drillyard.integrations.metrics import PASS_REWARD, SCORE_REWARD, trial_metrics
 from drillyard.operators.registry import PROGRAM_START_S, Operator
 from drillyard.operators.session import OperatorSession
 from drillyard.operators.tools import SessionTools
@@ -37,6 +38,9 @@ from drillyard.system.http_server import Response, ServerRequest
 PORT, SESSION = 8700, "session"
 FOLDER, REWARD = Path("/trial"), Path("/logs/verifier/reward.txt")
 TAPE, READY, RUNNING = FOLDER / "tape.jsonl", FOLDER / "ready", FOLDER / "running.lock"
+REWARD_VARIABLE = "DRILLYARD_REWARD"
+SINGLE_REWARD = "pass-only"  # no extra metrics, because Harbor computes pass@k only for a single reward
+REWARDS = (PASS_REWARD, SCORE_REWARD, SINGLE_REWARD)
 ALL_ADDRESSES = "0.0.0.0"  # noqa: S104
 END_TIMEOUT_S = 1800.0
 
@@ -95,12 +99,18 @@ def _end_trial() -> None:
         pass
 
 
-def _grade_trial() -> None:
+def _grade_trial(choice: str) -> None:
+    if choice not in REWARDS:
+        sys.exit(f"{REWARD_VARIABLE} is {choice!r}; use one of: {', '.join(REWARDS)}")
     trial = grade_tape(TAPE)
     print(*grade_lines(trial.events, trial.grade), sep="\n")
     if trial.grade.result is GradeResult.VOID:
         sys.exit("the trial is void (invalid); run it again")
-    REWARD.write_text(f"{int(trial.grade.result is GradeResult.PASSED)}\n", encoding="utf-8")
+    metrics = trial_metrics(trial.grade)
+    reward = metrics["score" if choice == SCORE_REWARD else "passed"]
+    REWARD.write_text(f"{reward:g}\n", encoding="utf-8")
+    if choice != SINGLE_REWARD:  # Harbor prefers the JSON file, and takes its "reward" as the main value
+        REWARD.with_suffix(".json").write_text(json.dumps({"reward": reward, **metrics}), encoding="utf-8")
 
 
 def main(words: list[str]) -> None:
@@ -115,7 +125,7 @@ def main(words: list[str]) -> None:
         case ["end"]:
             _end_trial()
         case ["grade"]:
-            _grade_trial()
+            _grade_trial(os.environ.get(REWARD_VARIABLE, PASS_REWARD))
         case _:
             sys.exit("this module is meant to be run only by tasks generated with `drillyard render harbor`")
 

@@ -20,6 +20,7 @@ from drillyard.drills.trial.options import TrialOptions, apply_trial_options, bu
 from drillyard.errors import Misuse
 from drillyard.inputs.limits import short_repr
 from drillyard.integrations.harbor import container
+from drillyard.integrations.metrics import PASS_REWARD
 from drillyard.operators.transports.http_api import REQUESTS
 
 IMAGE, AGENT_IMAGE = f"drillyard:{drillyard.__version__}", "python:3.12"
@@ -52,6 +53,7 @@ docker_image = "{agent_image}"
 
 [verifier]
 timeout_sec = 300
+env = {{ {reward_variable} = "{reward}" }}
 
 [verifier.environment]
 docker_image = "{image}"
@@ -97,7 +99,9 @@ COPY test.sh /tests/
 _TEST_SCRIPT = f"#!/bin/sh\nexec {CONTAINER_COMMAND} grade\n"
 
 
-def task_files(drills: Sequence[str], rounds: range, image: str, agent_image: str) -> dict[str, str]:
+def task_files(
+    drills: Sequence[str], rounds: range, image: str, agent_image: str, reward: str = PASS_REWARD
+) -> dict[str, str]:
     """Return the files for one task per drill and round, keyed by path.
 
     Raises Misuse for an invalid drill or image.
@@ -114,11 +118,11 @@ def task_files(drills: Sequence[str], rounds: range, image: str, agent_image: st
         for round_ in rounds:
             seed = catalogue.seed_in_suite(name, round_)
             folder = f"{catalogue.suite_of(name)}-{sha256(f'{name} {seed}'.encode()).hexdigest()[:10]}"
-            files |= {f"{folder}/{path}": text for path, text in _render_task(name, seed, image, agent_image)}
+            files |= {f"{folder}/{path}": text for path, text in _render_task(name, seed, image, agent_image, reward)}
     return files
 
 
-def _render_task(name: str, seed: int, image: str, agent_image: str) -> Iterator[tuple[str, str]]:
+def _render_task(name: str, seed: int, image: str, agent_image: str, reward: str) -> Iterator[tuple[str, str]]:
     drill = apply_trial_options(catalogue.load(name, seed), container.HarborTrial().operator, TrialOptions())
     secret, hash_ = secrets.token_hex(16), catalogue.hash_of(name)
     requests = "".join(f"- `{request}`: {about}\n" for request, about in REQUESTS.items())
@@ -126,11 +130,12 @@ def _render_task(name: str, seed: int, image: str, agent_image: str) -> Iterator
     about = {"drill": json.dumps(name), "seed": seed, "suite": json.dumps(catalogue.version_of(name)), "hash": hash_}
     places = {
         "tape": container.TAPE,
+        "reward_variable": container.REWARD_VARIABLE,
         "run": CONTAINER_COMMAND,
         "agent_s": AGENT_TIMEOUT_S,
         "end_s": container.END_TIMEOUT_S,
     }
-    yield "task.toml", _TASK_TEMPLATE.format(**about, **places, image=image, agent_image=agent_image)
+    yield "task.toml", _TASK_TEMPLATE.format(**about, **places, image=image, agent_image=agent_image, reward=reward)
     command = json.dumps([*CONTAINER_COMMAND.split(), "serve", name, str(seed), hash_, secret])
     yield (
         "environment/docker-compose.yaml",
