@@ -75,12 +75,20 @@ DRILL_FILE = HelpSection(
         "evidence": "How to find the cause. Shown after the trial.",
         "repair": "How to fix the cause. Shown after the trial.",
         "closing": "The correct resolutions: repaired, handed-over or nothing-wrong.",
+        "allowance_s": "The cost of a prompt and careful repair. Only the cost above it lowers the score.",
+        "request": "The text of a requested change, for a drill that has no [page].",
+        "[change]": "The request in structured form: its kind (set-config, replace-stores or remove-stores), its "
+        "members and, for set-config, the setting and value.",
+        "[causes]": 'Causes of your own, such as rack-power-lost = "A rack has lost power."',
         "[targets]": 'Randomly chosen members. Define gone = "any tikv", then write {gone} elsewhere in the file.',
         "[setup]": "The cluster's initial state, such as regions = 16.",
         "[load]": "The workload that runs during the trial.",
         "[[phases]]": "The faults to inject (see `fault add --help`), their timing, and their true causes "
-        "(see `drill causes`).",
-        "[page]": "The alert that the operator receives.",
+        "(see `drill causes`). A job with victim = true has its failed and slow requests charged to the score.",
+        "[[notices]]": "Standing notices. Beside its text, a notice can state conditions that must hold (requires), "
+        "state keys that must not change (protects) and changes that may stay (allows).",
+        "[page]": "The alert that the operator receives. It clears when the conditions in clears_when hold or, "
+        "with clears_when = {}, when clients are served again.",
         "[objective]": "The service level that counts as recovered.",
         "[goal]": "The state that the cluster must be in at the end.",
         "[[solutions]]": "Sequences of actions (see `act`) that must pass.",
@@ -124,6 +132,17 @@ POST act/start    {"member": "tikv1"}    # repair
 POST done         {}                     # resolve the incident
 """,
 )
+
+
+def describe_drill_file() -> list[HelpSection]:
+    from drillyard.drills.grading.states import FACTS, SETTINGS
+
+    keys = HelpSection(
+        "State keys",
+        'A condition compares a state key with a value, as in { "member.tikv1" = "running" }. The key prefixes are:',
+        {"settings": ", ".join(SETTINGS), "facts": ", ".join(FACTS)},
+    )
+    return [DRILL_FILE, keys]
 
 
 def list_fault_kinds() -> list[HelpSection]:

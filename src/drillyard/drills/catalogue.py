@@ -6,24 +6,26 @@ from dataclasses import replace
 from functools import cache
 from hashlib import sha256
 from pathlib import Path
-from random import Random
+from typing import Any
 
 from drillyard.drills.spec import combining, format_1, format_2
 from drillyard.drills.spec.drill import BadDrill, Drill
+from drillyard.drills.spec.error_list import FIX_HINT, collecting_errors
 from drillyard.drills.spec.fields import FORMAT, CombinationFile, DrillFile
-from drillyard.drills.spec.validation import validate_drill
+from drillyard.drills.spec.seeds import derive_drill_seed
+from drillyard.drills.spec.validation import check_file
 from drillyard.errors import DrillyardError
 from drillyard.inputs.documents import parse_toml, replace_surrogates
 from drillyard.inputs.files import UnreadableInput, read_text
 from drillyard.inputs.limits import BadInput, short_repr
-from drillyard.inputs.records import convert
+from drillyard.inputs.records import convert, suggest
+from drillyard.inputs.toml_lines import TomlLines
 
 SUITES_DIR = Path(__file__).with_name("suites")
 TEMPLATE = SUITES_DIR / "template.toml"
 BASICS = "basics"
-VERSIONS = {BASICS: 1, "oncall": 4, "oncall-hard": 3}  # scores are comparable only within a suite version
+VERSIONS = {BASICS: 2, "oncall": 5, "oncall-hard": 4}  # scores are comparable only within a suite version
 SUITES = tuple(VERSIONS)
-FIX_HINT = "compare the file with a working drill (`drillyard drill show DRILL`)"
 
 
 @cache
@@ -38,10 +40,9 @@ def names(suite: str | None = None) -> tuple[str, ...]:
 def seed_in_suite(name: str, seed: int) -> int:
     """Derive a drill's seed from the seed of a suite run.
 
-    If all drills shared a seed, one drill's alert would reveal which member is faulty in the next drill. The `basics`
-    suite does not hide the faulty member, so its drills use the seed unchanged.
+    The `basics` suite does not hide the faulty member, so its drills use the seed unchanged.
     """
-    return seed if suite_of(name) == "basics" else Random(f"{seed} {name}").randrange(1, 10**6)  # noqa: S311
+    return seed if suite_of(name) == "basics" else derive_drill_seed(name, seed)
 
 
 def suite_of(name: str) -> str:
@@ -94,7 +95,8 @@ def hash_of(name: str) -> str:
 
 def read_source(name: str) -> str:
     if not is_file(name) and name not in names():
-        raise BadDrill(f"unknown drill {name!r}", f"pass a path such as ./my.toml, or one of: {', '.join(names())}")
+        hint = suggest(name, names(), "drillyard drill list")
+        raise BadDrill(f"unknown drill {name!r}", f"pass a path such as ./my.toml, or a drill's name; {hint}")
     try:
         return read_text(name if is_file(name) else SUITES_DIR / suite_of(name) / f"{name}.toml")
     except UnreadableInput as error:
@@ -111,20 +113,30 @@ def _combinable_names(suite: str) -> list[str]:
     return [name for name in names(suite) if "\n[hard]\n" in read_source(name)]
 
 
+def _read_fields(source: str, text: str, tree: dict[str, Any], seed: int) -> Any:
+    """Return the file as the struct for its format, or raise `BadDrill` with all of its errors."""
+    if (found := tree.get("format", 1)) not in (1, FORMAT):
+        problem = f"unsupported format {short_repr(found)} (this version reads formats 1 and {FORMAT})"
+        line = TomlLines(text).line_of(("format",))
+        raise BadDrill(f"{source}: line {line}: {problem}", "use the Drillyard version that the drill was written for")
+    kind = format_1.OldDrillFile if found != FORMAT else CombinationFile if "combines" in tree else DrillFile
+    with collecting_errors(source, text) as problems:
+        if "format" not in tree and "solutions" in tree and "closing" in tree:
+            problems.add((), f"format is missing; start the file with `format = {FORMAT}`")
+            kind, tree = DrillFile, tree | {"format": FORMAT}
+        check_file(tree, kind, seed, problems)
+        suite = tree.get("combines")
+        is_known = isinstance(suite, str) and problems.check_name(("combines",), "suite", suite, SUITES)
+        if is_known and not _combinable_names(tree["combines"]):
+            problems.add(("combines",), f"no two drills in the suite {suite} can be combined")
+    return convert(tree, kind, source, FIX_HINT)
+
+
 def parse(name: str, text: str, seed: int) -> Drill:
     source = f"drill {name}"
     try:
         tree = parse_toml(text, source, endless=True)
-        if (found := tree.get("format", 1)) not in (1, FORMAT):
-            problem = f"{source}: unsupported format {short_repr(found)} (this version reads formats 1 and {FORMAT})"
-            raise BadInput(problem, "use the Drillyard version that the drill was written for")
-        file: DrillFile | CombinationFile | format_1.OldDrillFile
-        if found != FORMAT:
-            file = convert(tree, format_1.OldDrillFile, source, FIX_HINT)
-        elif "combines" in tree:
-            file = convert(tree, CombinationFile, source, FIX_HINT)
-        else:
-            file = convert(tree, DrillFile, source, FIX_HINT)
+        file = _read_fields(source, text, tree, seed)
     except BadInput as error:
         raise BadDrill(error.problem, error.fix) from error
     try:
@@ -134,7 +146,6 @@ def parse(name: str, text: str, seed: int) -> Drill:
             drill = combining.build_drill(name, file, tree, _load_combinable(file.combines, seed), seed)
         else:
             drill = format_1.build_drill(name, file, tree, seed)
-        validate_drill(drill)
     except DrillyardError as error:
         raise BadDrill(f"{source}: {error.problem}", error.fix) from error
     except ValueError as error:

@@ -15,8 +15,10 @@ from typing import Any
 
 from drillyard.inputs.limits import MAX_DEPTH, BadInput
 
+KeyPath = tuple[str | int, ...]  # the keys and list indexes that lead to a value in a document
+
 _SURROGATE = re.compile("[\ud800-\udfff]")
-_TOML_STRING_OR_COMMENT = re.compile(
+TOML_STRING_OR_COMMENT = re.compile(
     r'''"""(?:[^"\\]|\\.|"(?!""))*+"{0,5}|\'\'\'(?:[^']|'(?!''))*+'{0,5}|"(?:[^"\\\n]|\\.)*+"?|'[^'\n]*+'?|#.*?$''',
     re.DOTALL | re.MULTILINE,
 )
@@ -30,12 +32,17 @@ def replace_surrogates(text: str) -> str:
     return text.encode("utf-16", "surrogatepass").decode("utf-16", "replace")
 
 
+def format_path(path: KeyPath) -> str:
+    """Format a path for an error message, such as `phases[0].after_s`."""
+    return "".join(f"[{part}]" if isinstance(part, int) else f".{part}" for part in path).lstrip(".")[:200]
+
+
 def parse_toml(text: str, source: str, *, endless: bool = False) -> dict[str, Any]:
     """Parse TOML or raise `BadInput`. `source` identifies the input in errors, and `endless` allows `inf`."""
     import tomllib
 
     # tomllib's memory use is quadratic in the depth of a dotted key.
-    if _DEEP_TOML_KEY.search(_TOML_STRING_OR_COMMENT.sub("", text)):
+    if _DEEP_TOML_KEY.search(TOML_STRING_OR_COMMENT.sub("", text)):
         raise _too_deep_error(source)
     tree: dict[str, Any] = _parse(tomllib.loads, "TOML", text.lstrip("\ufeff"), source, endless)
     return tree
@@ -53,7 +60,7 @@ def validate_document(tree: Any, source: str, *, endless: bool = False) -> Any:
     """
     most = math.inf if endless else sys.float_info.max
 
-    def copy(value: Any, path: tuple[str | int, ...]) -> Any:
+    def copy(value: Any, path: KeyPath) -> Any:
         if isinstance(value, str):
             return replace_surrogates(value)
         if isinstance(value, dict | list) and len(path) >= MAX_DEPTH:
@@ -63,8 +70,7 @@ def validate_document(tree: Any, source: str, *, endless: bool = False) -> Any:
         if isinstance(value, list):
             return [copy(item, (*path, at)) for at, item in enumerate(value)]
         if isinstance(value, int | float) and not (abs(value) <= sys.float_info.max or value == most):
-            where = "".join(f"[{part}]" if isinstance(part, int) else f".{part}" for part in path).lstrip(".")
-            raise BadInput(f"{source}: {where[:200] or 'it'} is not a finite number", "write a smaller number")
+            raise BadInput(f"{source}: {format_path(path) or 'it'} is not a finite number", "write a smaller number")
         return value
 
     return copy(tree, ())

@@ -14,6 +14,7 @@ MAX_SETTINGS = 5000  # settings in one table, or properties in a workload
 MAX_THREADS = 100_000  # load generator threads
 MAX_NUMBER = 1e15  # largest value of a numeric fault option
 MAX_PROBLEMS = 10  # problems listed in one error message
+MAX_LOCATED_PROBLEMS = 50  # problems listed with line numbers, as for a drill file
 
 
 class BadInput(Misuse, ValueError):

@@ -132,14 +132,14 @@ def test_which_baselines_must_fail(name, baselines):
         ("title = ", "", " is not TOML: Expected"),
         ("title", "titel", "there is no field titel; did you mean title"),
         ('["killed"]', '"killed"', "truth.causes must be a list"),
-        ('["killed"]', '["kiled"]', "unknown cause 'kiled'; choose from: .*killed"),
-        ('members = ["any tikv"]', 'members = ["tikv9"]', "unknown member 'tikv9'; choose from: pd0"),
+        ('["killed"]', '["kiled"]', "unknown cause 'kiled'; did you mean killed"),
+        ('members = ["any tikv"]', 'members = ["tikv9"]', "unknown member 'tikv9'; did you mean tikv0"),
         ('target = "any tikv"', 'target = "tikv9"', "unknown member 'tikv9'"),
         ("any tikv", "any 5 tikv", "not enough members for 'any 5 tikv'; available: tikv0, tikv1, tikv2"),
-        ('"start"', '"strat"', "unknown action 'strat'; choose from: .*start"),
+        ('"start"', '"strat"', "unknown action 'strat'; did you mean start"),
         ("any tikv", "any 0 tikv", "'any 0 tikv' selects no members"),
         ("at_s = 10", "at_s = true", r"faults\[0\].at_s must be a number or a string"),
-        ("at_s = 10", 'at_s = "soon"', "faults.at_s: 'soon' is not a duration"),
+        ("at_s = 10", 'at_s = "soon"', r"faults\[0\].at_s: 'soon' is not a duration"),
         ("stays_s", "# stays_s", "limits.stays_s is missing"),
         ("[limits]", "[cluster]\ntikv = 100_000_000_000\n[limits]", "tikv: cannot have 100000000000 TiKV members"),
         ("[limits]", '[load]\nworkload = "z"\n[limits]', "workload: unknown workload 'z'"),
@@ -150,7 +150,7 @@ def test_which_baselines_must_fail(name, baselines):
 def test_a_bad_drill_of_format_1_is_refused(before, after, message):
     text = catalogue.read_source("store-lost")
     assert before in text
-    with pytest.raises(BadDrill, match=f"drill mine(: )?{message}"):
+    with pytest.raises(BadDrill, match=rf"(?s)drill mine(: .*line \d+: )?{message}"):
         catalogue.parse("mine", text.replace(before, after), 1)
 
 
@@ -158,10 +158,10 @@ def test_a_bad_drill_of_format_1_is_refused(before, after, message):
     ("before", "after", "message"),
     [
         ("format = 2", "format = 3", r"unsupported format 3 \(this version reads formats 1 and 2"),
-        ('["repaired"]', '["fixed"]', r"closing\[0\]: Invalid enum value 'fixed'"),
+        ('["repaired"]', '["fixed"]', r"closing\[0\] cannot be 'fixed'; choose from: repaired"),
         ('"any tikv"', '"some tikv"', "targets.gone is 'some tikv', but must be a member or a role"),
         ('"another tikv"', '"another 3 tikv"', "not enough members for 'another 3 tikv'"),
-        ('target = "{gone}"', 'target = "{lost}"', "unknown target 'lost'; .targets. defines: gone, other"),
+        ('target = "{gone}"', 'target = "{lost}"', "unknown target 'lost'; choose from: gone, other"),
         ('target = "{gone}"', 'target = "any tikv"', "unknown member 'any tikv'"),
         ("regions = 16", "regions = 100_000", "setup.regions must be a whole number <= 1000"),
         ("[6, 10]", "[6, 8, 10]", "after_s"),
@@ -180,7 +180,7 @@ def test_a_bad_drill_of_format_1_is_refused(before, after, message):
 )
 def test_a_bad_drill_of_format_2_is_refused(before, after, message):
     assert before in TEMPLATE
-    with pytest.raises(BadDrill, match=f"drill mine: .*{message}"):
+    with pytest.raises(BadDrill, match=rf"(?s)drill mine: .*line \d+: .*{message}"):
         catalogue.parse("mine", TEMPLATE.replace(before, after), 1)
 
 

@@ -113,7 +113,7 @@ class Whole(msgspec.Struct, forbid_unknown_fields=True):
     ("tree", "problem"),
     [
         ([], "it must be a table"),
-        ({"x": 1}, "there is no field x; valid fields: parts"),
+        ({"x": 1}, "there is no field x; choose from: parts"),
         ({"parts": 1}, "parts must be a list"),
         ({"parts": [{}]}, "parts[0].count is missing"),
         ({"parts": [{"cuont": 1}]}, "there is no field parts[0].cuont; did you mean count?"),
