@@ -25,7 +25,7 @@ from drillyard.model.member import EMULATED, Ability
 from drillyard.model.plurals import format_count
 from drillyard.model.resize import has_same_members
 from drillyard.model.tape import TapeEvent, TrialEvent, find_trial_event
-from drillyard.model.topology import Role, Topology
+from drillyard.model.topology import Config, Role, Topology
 from drillyard.operations import operate
 from drillyard.operators.registry import Operator
 from drillyard.runtimes.contract import UpRequest
@@ -34,6 +34,8 @@ from drillyard.system.locks import hold_lock, is_held
 from drillyard.system.waiting import CLOCK
 
 TAPE, HISTORY, OUTPUT = ".jsonl", ".history", ".output"  # suffixes of a trial's files
+# Without a capacity, a real store reports the host's disk. Below 1 GiB, PD balances regions by size, not by free space.
+_REAL_STORE_CONFIG: Config = {"raftstore.capacity": "960MB"}
 _REQUIRED_ABILITIES = {"edit-config": Ability.CONFIG_FILE, "replace": Ability.REPLACE}
 
 
@@ -69,7 +71,7 @@ def random_seed() -> int:
 
 def build_cluster_request(drill: Drill, asked: UpRequest) -> UpRequest:
     """Return the cluster request `asked`, extended with the topology, settings and network relays that the drill
-    needs.
+    needs. Its stores have a fixed capacity, so that a full disk on the host does not look like a symptom.
 
     Raises FaultRefused if a fault is unknown or unsupported, and Misuse if the topology or runtime does not suit the
     drill.
@@ -87,12 +89,15 @@ def build_cluster_request(drill: Drill, asked: UpRequest) -> UpRequest:
                 f"the drill step {step.action} is not supported here: members cannot {needed}", "use --runtime local"
             )
     topology = _resolve_topology(drill, asked.topology)
-    for_faults = {key: value for kind in kinds for key, value in kind.store_config.items() if servers[1] != EMULATED}
-    configs = {Role.PD: drill.setup.pd_settings, Role.TIKV: {**for_faults, **drill.setup.tikv_settings}}
+    for_faults = {key: value for kind in kinds for key, value in kind.store_config.items()}
+    defaults = {} if servers[1] == EMULATED else {**_REAL_STORE_CONFIG, **for_faults}
+    configs = {Role.PD: drill.setup.pd_settings, Role.TIKV: {**defaults, **drill.setup.tikv_settings}}
     topology = replace(
         topology, members=tuple(replace(m, config={**configs[m.role], **m.config}) for m in topology.members)
     )
-    return replace(asked, topology=topology, relays=any(kind.needs & entry.by_relays for kind in kinds))
+    return replace(
+        asked, topology=topology, relays=any(kind.needs & entry.by_relays for kind in kinds), hides_host=True
+    )
 
 
 def _resolve_topology(drill: Drill, given: Topology | None) -> Topology:

@@ -9,10 +9,8 @@ from __future__ import annotations
 import contextlib
 import os
 import resource
-import sys
 import time
 from asyncio.events import _get_running_loop
-from pathlib import Path
 from random import Random, SystemRandom
 
 # Fallback limits to try. macOS reports an infinite hard limit, but may reject values above kern.maxfilesperproc or
@@ -48,9 +46,6 @@ class Environment:
 
     def fsync(self, descriptor: int) -> None:
         os.fsync(descriptor)
-
-    def program_directory(self) -> str:
-        return str(Path(sys.argv[0]).resolve().parent)
 
 
 _REAL = Environment()

@@ -12,7 +12,8 @@ from drillyard.drills.spec.drill import Phase, PhaseTrigger, PlannedFault
 from drillyard.errors import ExecutableUnusable, Misuse
 from drillyard.faults.fault import FaultRefused
 from drillyard.model.member import EMULATED
-from drillyard.model.topology import Profile, Topology
+from drillyard.model.resize import add_members
+from drillyard.model.topology import Profile, Role, Topology
 from drillyard.runtimes import registry
 from drillyard.runtimes.contract import UpRequest
 
@@ -33,6 +34,15 @@ def test_real_stores_get_reserve_space_and_topology_settings_win():
     assert topology.profile is Profile.UPSTREAM
     assert topology.member("tikv2").config == {"raftstore.capacity": "1GB", "storage.reserve-space": "64MB"}
     assert topology.member("pd0").config == {}
+
+
+@pytest.mark.parametrize("asked", [REAL, UpRequest(runtime="compose"), UpRequest(runtime="kubernetes")])
+@pytest.mark.parametrize(("settings", "capacity"), [({}, "960MB"), ({"raftstore.capacity": "5GB"}, "5GB")])
+def test_real_stores_get_a_capacity_unless_the_drill_sets_one(asked, settings, capacity):
+    drill = catalogue.load("store-lost", 1)
+    request = build_cluster_request(replace(drill, setup=replace(drill.setup, tikv_settings=settings)), asked)
+    stores = add_members(request.topology, Role.TIKV, 4).of_role(Role.TIKV)
+    assert [store.config["raftstore.capacity"] for store in stores] == [capacity] * 4
 
 
 def test_a_topology_with_other_members_is_refused():

@@ -21,7 +21,7 @@ from itertools import accumulate
 from pathlib import Path
 from typing import Generic, TypeVar
 
-from drillyard.system import environment
+from drillyard.system import environment, standard_host
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 LATENCY_BUCKETS = (
@@ -43,7 +43,6 @@ LATENCY_BUCKETS = (
 )
 _NAME = re.compile(r"[a-zA-Z_:][a-zA-Z0-9_:]*")
 _STARTED_AT = time.time()
-VIRTUAL_MEMORY_BYTES = 8 << 30
 
 
 class Counter:
@@ -220,7 +219,9 @@ class Registry:
             usage = resource.getrusage(resource.RUSAGE_SELF)
             cpu.value = usage.ru_utime + usage.ru_stime
             files.set(_count_open_files())
-            limit.set(resource.getrlimit(resource.RLIMIT_NOFILE)[0])
+            limit.set(
+                standard_host.OPEN_FILES if standard_host.is_active() else resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+            )
 
         self.before_render(update)
 
@@ -230,8 +231,8 @@ AnyFamily = TypeVar("AnyFamily", MetricFamily[Counter], MetricFamily[Gauge], Met
 
 def memory_quota() -> int:
     """Return the memory available to this process in bytes: physical RAM, or the cgroup limit if that is lower."""
-    if environment.current().is_virtual:
-        return VIRTUAL_MEMORY_BYTES
+    if standard_host.is_active():
+        return standard_host.MEMORY_BYTES
     quota = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
     with contextlib.suppress(OSError, ValueError):  # the file is missing, or contains "max" (no limit)
         quota = min(quota, int(Path("/sys/fs/cgroup/memory.max").read_text()))
@@ -239,7 +240,7 @@ def memory_quota() -> int:
 
 
 def cpu_count() -> int:
-    return 1 if environment.current().is_virtual else os.cpu_count() or 1
+    return standard_host.CPUS if standard_host.is_active() else os.cpu_count() or 1
 
 
 def resident_memory() -> int:

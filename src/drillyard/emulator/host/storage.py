@@ -53,7 +53,7 @@ from drillyard.emulator.host.data_directory import (
 )
 from drillyard.emulator.host.rocksdb_logs import find_recyclable_header, find_truncation_offset, intact_length
 from drillyard.emulator.raft.types import HardState, LogEntry, Ready
-from drillyard.system import environment
+from drillyard.system import environment, standard_host
 
 __all__ = [
     "Batch",
@@ -139,6 +139,7 @@ class Storage:
         self._db_options = own  # RocksDB's options object, which holds the statistics
         self._cache = cache
         self._now = environment.current().monotonic
+        self._has_standard_disk = standard_host.is_active()
         self._cache_bytes = options.cache_bytes
         self._options = options
         self._failure: StorageFailed | None = None
@@ -410,10 +411,14 @@ class Storage:
         return _directory_size(self._directory.path / _SNAPSHOTS)
 
     def _disk_bytes(self) -> int:
+        if self._has_standard_disk:
+            return standard_host.DISK_BYTES
         space = os.statvfs(self._directory.path)
         return space.f_frsize * space.f_blocks
 
     def _free_bytes(self) -> int:
+        if self._has_standard_disk:
+            return max(0, standard_host.DISK_BYTES - self.used_bytes)
         return free_bytes(self._directory.path)
 
     def is_full(self) -> bool:

@@ -31,7 +31,7 @@ from drillyard.emulator.pd.member import PdMemberIdentity, split_url
 from drillyard.emulator.placement.config import PdOptions
 from drillyard.emulator.placement.membership import SAME_NAME
 from drillyard.emulator.version import EMULATED_VERSION, GIT_HASH
-from drillyard.system import environment
+from drillyard.system import environment, standard_host
 from drillyard.wire import drillpb, pdpb
 from drillyard.wire.rpc import Channel, RpcError
 from drillyard.wire.services import MEMBERS, PD
@@ -260,7 +260,7 @@ def _build_member_record(options: PdOptions, record: drillpb.PdIdentity) -> dril
         name=options.name,
         peer_urls=[options.advertise_peer_urls],
         client_urls=[options.advertise_client_urls],
-        deploy_path=environment.current().program_directory(),
+        deploy_path=standard_host.program_directory(),
         binary_version=f"v{EMULATED_VERSION}",
         git_hash=GIT_HASH,
         incarnation=record.incarnation,

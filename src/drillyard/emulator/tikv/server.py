@@ -70,7 +70,7 @@ from drillyard.emulator.tikv.transactions import TxnKv
 from drillyard.emulator.tikv.ttl_sweeper import TtlSweeper
 from drillyard.emulator.tikv.txn_metrics import TxnMetrics
 from drillyard.emulator.version import EMULATED_VERSION, GIT_HASH, ON_DISK_FORMAT
-from drillyard.system import environment
+from drillyard.system import environment, standard_host
 from drillyard.system.release import exit_on_release_mismatch
 from drillyard.wire import controls, drillpb, metapb, pdpb, services
 from drillyard.wire.rpc import Handlers
@@ -407,7 +407,7 @@ class TikvServer:
             version=EMULATED_VERSION,
             git_hash=GIT_HASH,
             start_timestamp=self._started_at,
-            deploy_path=environment.current().program_directory(),
+            deploy_path=standard_host.program_directory(),
             labels=[metapb.StoreLabel(key=key, value=value) for key, value in configuration.labels.items()],
         )
 

@@ -43,12 +43,15 @@ def is_alive(directory: Path) -> bool:
     return is_held(directory / "keeper.lock")
 
 
-def launch(directory: Path, command: int, held: tuple[int, ...], lifeline: int | None = None) -> None:
+def launch(
+    directory: Path, command: int, held: tuple[int, ...], lifeline: int | None, variables: dict[str, str]
+) -> None:
     """Start the keeper, and block until it has started all members and accepts requests.
 
     `command` is the file descriptor of the command lock. The keeper shares this lock during start-up, so no other
     command sees a half-started cluster even if this process is killed. The descriptors in `held` stay open for the
-    keeper's lifetime. The keeper shuts down when the pipe `lifeline` reaches EOF.
+    keeper's lifetime. The keeper shuts down when the pipe `lifeline` reaches EOF. `variables` are added to the
+    environment of the keeper and its members.
     """
     reader, writer = os.pipe()
     out = os.open(directory / "keeper.out", os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
@@ -56,7 +59,13 @@ def launch(directory: Path, command: int, held: tuple[int, ...], lifeline: int |
     argv = [sys.executable, "-P", "-m", "drillyard.runtimes.local.keeper", str(directory), *map(str, handles)]
     try:
         starter = subprocess.Popen(
-            argv, stdin=subprocess.DEVNULL, stdout=out, stderr=out, start_new_session=True, pass_fds=[*handles, *held]
+            argv,
+            stdin=subprocess.DEVNULL,
+            stdout=out,
+            stderr=out,
+            start_new_session=True,
+            pass_fds=[*handles, *held],
+            env=os.environ | variables,
         )
     finally:
         os.close(out)

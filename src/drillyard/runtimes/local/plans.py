@@ -72,6 +72,7 @@ class Executables:
     pd: Executable = Executable()
     tikv: Executable = Executable()
     has_relays: bool = False  # run each real server behind a relay, to support network faults
+    hides_host: bool = False  # start the members with `standard_host.VARIABLES`
 
     def is_relayed(self, role: Role) -> bool:
         return self.has_relays and self.for_role(role).kind == REAL
@@ -208,7 +209,8 @@ def _parse_plan(directory: Path, content: dict[str, Any]) -> Plan:
     pd, tikv = (_parse_executable(content["executables"][role]) for role in ("pd", "tikv"))
     if not topology.is_settled:
         raise ValueError("a port is missing")
-    executables = Executables(pd, tikv, bool(content["executables"].get("has_relays")))
+    has_relays, hides_host = (bool(content["executables"].get(key)) for key in ("has_relays", "hides_host"))
+    executables = Executables(pd, tikv, has_relays, hides_host)
     names = content.get("data_dirs", {})
     if not all(data_dirs.is_data_dir_name(member, name) for member, name in names.items()):
         raise ValueError("a data directory name does not match its member")

@@ -60,7 +60,7 @@ from drillyard.runtimes.local.resizing import LocalResizer
 from drillyard.runtimes.local.sockets import keeper_socket, relay_socket
 from drillyard.runtimes.local.stray_processes import LocalStrayProcesses
 from drillyard.runtimes.registry import LOCAL
-from drillyard.system import ports, release
+from drillyard.system import ports, release, standard_host
 from drillyard.system.locks import command_lock
 from drillyard.system.processes import identity, signal_if_same
 from drillyard.system.waiting import CLOCK, Deadline, poll_until, run_shielded
@@ -106,9 +106,9 @@ class LocalRuntime:
         before, executables = self.load_plan(request.name), None
         if request.port is not None:
             topology = (topology or (before.asked if before else Topology.of())).with_pd_ports(request.port)
-        if binaries != (None, None):
+        if binaries != (None, None) or request.hides_host:
             pd, tikv = (Executable() if binary is None else Executable.real(binary) for binary in binaries)
-            executables = Executables(pd, tikv, request.relays)
+            executables = Executables(pd, tikv, request.relays and binaries != (None, None), request.hides_host)
         elif request.relays and before is not None and before.executables != Executables():
             executables = replace(before.executables, has_relays=True)
         return await self.plan(topology, request.name, executables)
@@ -208,8 +208,9 @@ class LocalRuntime:
         for member in plan.topology.members:
             for port in member.ports.values():
                 hold.reserve(member.host, port)
+        variables = standard_host.VARIABLES if plan.executables.hides_host else {}
         try:
-            keeper_client.launch(plan.directory, lock, hold.handles, self.home.owner_exit_fd(plan.name))
+            keeper_client.launch(plan.directory, lock, hold.handles, self.home.owner_exit_fd(plan.name), variables)
         finally:
             hold.release()
 

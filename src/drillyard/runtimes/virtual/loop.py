@@ -150,9 +150,6 @@ class VirtualEnvironment(Environment):
     def fsync(self, descriptor: int) -> None:
         """Do nothing: a simulation's files do not outlive its process."""
 
-    def program_directory(self) -> str:
-        return "/usr/bin"
-
 
 class _Task(asyncio.Task[T]):
     """A task that hashes by sequence number instead of memory address, so that sets of tasks iterate reproducibly."""

@@ -23,7 +23,6 @@ from drillyard.emulator.host.storage import Batch, FsyncRequest, Storage, Storag
 from drillyard.runtimes.data_dirs import DirectoryUsage
 from drillyard.system import environment
 
-DISK_BYTES = 100 << 30
 SYNC_S = (0.001, 0.002)  # range of the fsync latency, sampled for each call
 BYTES_PER_S = 200e6
 MAX_HELD_BATCHES = 32
@@ -152,12 +151,6 @@ class VirtualStorage(Storage):
     def _snapshot_bytes(self) -> int:
         """Return 0: only a real server's disk is filled through its snapshot directory."""
         return 0
-
-    def _disk_bytes(self) -> int:
-        return DISK_BYTES
-
-    def _free_bytes(self) -> int:
-        return DISK_BYTES - self.used_bytes
 
     def int_property(self, name: str) -> int:
         return (

@@ -51,6 +51,7 @@ from drillyard.emulator.placement.settings import (
 )
 from drillyard.emulator.placement.stores import parse_version
 from drillyard.emulator.placement.views import Json
+from drillyard.system import standard_host
 from drillyard.wire import drillpb, metapb
 
 SECTIONS = ("schedule", "replication", "pd-server", "replication-mode", "keyspace", "micro-service")
@@ -94,9 +95,12 @@ class ConfigRoutes(RouteGroup):
 
     def _get_default(self, request: HttpRequest) -> HttpResponse:
         """Return the default configuration, without the values that PD fills in at startup."""
-        name = f"pd-{platform.node()}"
+        host, directory = (
+            (standard_host.NAME, Path("/")) if standard_host.is_active() else (platform.node(), Path.cwd())
+        )
+        name = f"pd-{host}"
         client, peer = "http://127.0.0.1:2379", "http://127.0.0.1:2380"
-        data_dir = str(Path(f"default.{name}").resolve())
+        data_dir = str(directory / f"default.{name}")
         options = config.PdOptions(name, data_dir, client, client, peer, peer, f"{name}={peer}", log_level="")
         document = config.render_config(config.CurrentSettings(options, dict), ClusterState())
         document["schedule"] |= {"max-merge-region-keys": 0, "schedulers-payload": None}
