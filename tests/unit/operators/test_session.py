@@ -66,6 +66,21 @@ def test_rules_operator_restores_cluster() -> None:
     asyncio.run(asyncio.wait_for(scenario(), 60))
 
 
+def test_rules_operator_hands_over_when_repairs_keep_failing(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(rules, "RECHECK_S", 0.01)
+    monkeypatch.setattr(rules, "RETRY_S", 0)
+    trial = Trial()
+    trial.cluster.fails = "the port is in use"
+
+    async def scenario() -> None:
+        await trial.session.notify("opened", "store-down/tikv1", "tikv1 is away")
+        await asyncio.wait_for(rules.operate(trial.session), 30)
+
+    asyncio.run(scenario())
+    assert [one["name"] for one in trial.of(TapeEventKind.ACTION)].count("start") == rules.MAX_ATTEMPTS
+    assert [one["closing"] for one in trial.of(TapeEventKind.CLAIM)] == ["handed-over"]
+
+
 PROGRAM = Path(__file__).parents[3] / "examples" / "on_call.py"
 
 
