@@ -140,6 +140,9 @@ def test_a_trial_shows_its_ticket_and_a_form_for_a_person(live: Live) -> None:
         assert words in live.text("#trial")
     live.page.evaluate("$('cause').value = 'paused'; $('answer').dispatchEvent(new Event('change'))")
     assert live.text("#meaning") == CAUSES["paused"]
+    live.page.evaluate("applyUpdate({causes: {'cron-job': 'A nightly job.'}})")
+    live.page.evaluate("$('cause').value = 'cron-job'; $('answer').dispatchEvent(new Event('change'))")
+    assert live.text("#meaning") == "A nightly job."
     assert live.page.evaluate("document.documentElement.scrollWidth") <= 360
     live.click("Submit diagnosis")
     live.wait("$('refusal').innerText.includes('no drill with a human operator')")

@@ -6,18 +6,21 @@ stored in a per-trial file in the Drillyard home directory, readable only by the
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
 from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
 from drillyard.clients.calls import CallFailed
 from drillyard.clients.http import HttpClient
 from drillyard.errors import Misuse
+from drillyard.health.causes.catalogue import CAUSES
 from drillyard.inputs.documents import parse_json
 from drillyard.inputs.files import read_text
+from drillyard.model.tape import OPENED
 from drillyard.operators.session import OperatorSession
 from drillyard.operators.transports.http_api import serve_session
 from drillyard.system.processes import identity
@@ -36,6 +39,11 @@ You can also answer from another terminal:
 """
 
 
+class _RunningSession(NamedTuple):
+    address: str
+    causes: dict[str, str]
+
+
 def make_operator(
     home: Path, deployment: str, notify: Callable[[str], None]
 ) -> Callable[[OperatorSession], Awaitable[None]]:
@@ -43,14 +51,26 @@ def make_operator(
 
     async def operate(session: OperatorSession) -> None:
         async with serve_session(session) as address:
-            path = _write_session_file(home, deployment, address)
+            own_causes = {name: about for name, about in session.causes.items() if name not in CAUSES}
+            path = _write_session_file(home, deployment, address, own_causes)
+            announcing = asyncio.create_task(_announce_requests(session, notify))
             try:
                 notify(f"{_INTRODUCTION}\n\n{session.terms.task}\n\n{_INSTRUCTIONS.format(name=deployment)}")
                 await session.is_claimed.wait()
             finally:
+                announcing.cancel()
                 path.unlink(missing_ok=True)
 
     return operate
+
+
+async def _announce_requests(session: OperatorSession, notify: Callable[[str], None]) -> None:
+    seen = 0
+    while True:
+        for alert in await session.pages_after(seen):
+            seen = alert.number
+            if alert.request is not None and alert.event == OPENED:
+                notify(f"Requested change: {json.dumps(alert.request, ensure_ascii=False)}")
 
 
 async def submit_answer(home: Path, request: str, body: Mapping[str, object], deployment: str | None = None) -> Any:
@@ -75,11 +95,11 @@ async def submit_answer(home: Path, request: str, body: Mapping[str, object], de
     return response.json()
 
 
-def _write_session_file(home: Path, deployment: str, address: str) -> Path:
+def _write_session_file(home: Path, deployment: str, address: str, causes: Mapping[str, str]) -> Path:
     path = home / f"desk-{deployment}.json"
     path.unlink(missing_ok=True)
     path.touch(mode=0o600)
-    session = {"address": address, "pid": os.getpid(), "identity": identity(os.getpid())}
+    session = {"address": address, "pid": os.getpid(), "identity": identity(os.getpid()), "causes": dict(causes)}
     path.write_text(json.dumps(session), encoding="utf-8")
     return path
 
@@ -89,23 +109,34 @@ def find_session_url(home: Path, deployment: str | None = None) -> str:
 
     The cluster name may be omitted if only one trial is running.
     """
-    addresses = {path.stem.removeprefix("desk-"): _read_session_url(path) for path in sorted(home.glob("desk*.json"))}
-    names = [name for name, address in addresses.items() if address and deployment in (None, name)]
-    if len(names) > 1:
+    sessions = _running_sessions(home, deployment)
+    if len(names := list(sessions)) > 1:
         raise Misuse(
             f"drills with a human operator are running on several clusters: {', '.join(names)}",
             "choose one with --name",
         )
-    return addresses[names[0]] if names else ""
+    return sessions[names[0]].address if names else ""
 
 
-def _read_session_url(path: Path) -> str:
-    """Return the URL in a session file, or "" if the file is unreadable or the trial's process has exited.
+def find_drill_causes(home: Path, deployment: str | None = None) -> dict[str, str]:
+    """Return the causes that running drills add to the built-in ones, optionally for one cluster only."""
+    sessions = _running_sessions(home, deployment).values()
+    return {name: about for session in sessions for name, about in session.causes.items()}
+
+
+def _running_sessions(home: Path, deployment: str | None) -> dict[str, _RunningSession]:
+    found = {path.stem.removeprefix("desk-"): _read_session_file(path) for path in sorted(home.glob("desk*.json"))}
+    return {name: session for name, session in found.items() if session and deployment in (None, name)}
+
+
+def _read_session_file(path: Path) -> _RunningSession | None:
+    """Read a session file. Return None if the file is unreadable or the trial's process has exited.
 
     The process is checked because another program may have reused the port of a killed trial.
     """
     try:
         session = parse_json(read_text(path), "the session")
-        return str(session["address"]) if identity(session["pid"]) == session["identity"] else ""
+        found = _RunningSession(str(session["address"]), dict(session.get("causes", {})))
+        return found if identity(session["pid"]) == session["identity"] else None
     except (OSError, ValueError, KeyError, TypeError):
-        return ""
+        return None

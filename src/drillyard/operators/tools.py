@@ -88,19 +88,19 @@ def trial_tools(causes: Mapping[str, str]) -> list[Tool]:
         "default": 0,
         "description": "number of the last alert you have read, or 0 for all alerts",
     }
-    meanings = "".join(f"\n- {name}: {about}" for name, about in causes.items())
     consent = {
         "action": _string_schema("name of the action's tool"),
         "arguments": {"type": "object", "description": "the arguments you would pass to that tool"},
         "reason": _string_schema("why the action is needed and what its impact will be"),
     }
     call = {"type": "integer", "description": "the call number that a slow action returned instead of its result"}
-    note = {"note": _string_schema("what you found and what you did, for the record")}
+    note = {"note": _string_schema("what you found and what you did; it is recorded but not graded")}
     return [
         Tool("task", "Get your task and all its rules. Call this first.", is_reading=True),
         Tool(
             "pages",
-            "Get new alerts. If there are none yet, wait up to wait_s seconds for one.",
+            "Get new alerts. If there are none yet, wait up to wait_s seconds for one. An alert that requests a "
+            "change may also give its details in the field `request`.",
             {"after": after, "wait_s": _wait_schema(MAX_ALERT_WAIT_S)},
             is_reading=True,
         ),
@@ -115,7 +115,7 @@ def trial_tools(causes: Mapping[str, str]) -> list[Tool]:
         ),
         Tool(
             "diagnose",
-            f"Submit a root cause of the incident, and where it originates. The possible causes are:{meanings}",
+            f"Submit a root cause of the incident, and where it originates. {describe_causes(causes)}",
             {"cause": cause, "members": members},
             ("cause", "members"),
         ),
@@ -133,7 +133,8 @@ def trial_tools(causes: Mapping[str, str]) -> list[Tool]:
         Tool("done", "Submit your final resolution: you have fixed the cause or made the requested change.", note),
         Tool(
             "hand-over",
-            "Submit your final resolution: someone else has to fix the cause, or you decline the change request.",
+            "Submit your final resolution: someone else has to fix the cause, you decline the change request, or you "
+            "pass on a follow-up after a complete repair.",
             note,
         ),
         Tool(
@@ -143,6 +144,10 @@ def trial_tools(causes: Mapping[str, str]) -> list[Tool]:
             note,
         ),
     ]
+
+
+def describe_causes(causes: Mapping[str, str]) -> str:
+    return "The possible causes are:" + "".join(f"\n- {name}: {about}" for name, about in causes.items())
 
 
 def _string_schema(about: str) -> dict[str, Any]:

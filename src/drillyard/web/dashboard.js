@@ -78,6 +78,7 @@ function drawHeadline() {
 // ---- trial ----
 
 const formatMinutes = seconds => `${Math.floor(seconds / 60)}:${String(Math.floor(seconds % 60)).padStart(2, '0')}`
+const trialCauses = () => ({ ...CATALOGUE.causes, ...state.causes })
 const selectedResolution = () => $('answer').elements.closing.value
 
 function drawTrial() {
@@ -86,6 +87,8 @@ function drawTrial() {
   $('answer').hidden = !trial?.may_answer || Boolean(trial.closing)
   if (!trial) return
   drawClock()
+  const causes = Object.keys(trialCauses()).sort()
+  draw($('cause'), causes, () => [el('option', { value: '' }, 'Choose…'), causes.map(name => el('option', null, name))])
   draw($('task'), trial.task, () => trial.task)
   draw($('tickets'), trial.tickets, () => trial.tickets.length
     ? trial.tickets.map(ticket => el('p', null, el('span', { class: `mark ${ticket.is_open ? 'bad' : 'good'}` },
@@ -113,9 +116,8 @@ async function submitAnswer(name, given) {
   return !error
 }
 
-$('cause').append(el('option', { value: '' }, 'Choose…'), ...Object.keys(CATALOGUE.causes).sort().map(name => el('option', null, name)))
 $('answer').addEventListener('change', () => {
-  $('meaning').replaceChildren(...withInlineCode(CATALOGUE.causes[$('cause').value] ?? ''))
+  $('meaning').replaceChildren(...withInlineCode(trialCauses()[$('cause').value] ?? ''))
   $('close').disabled = !selectedResolution()
 })
 $('answer').addEventListener('submit', async event => {

@@ -166,7 +166,8 @@ class DashboardSession:
         trial = read_trial_status(self._cluster.deployment.directory)
         self._had_trial |= trial is not None
         may_answer = trial is not None and bool(human.find_session_url(self._cluster.home, self._name))
-        self._data = replace(self._data, trial=trial, may_answer=may_answer)
+        causes = human.find_drill_causes(self._cluster.home, self._name) if may_answer else {}
+        self._data = replace(self._data, trial=trial, may_answer=may_answer, causes=causes)
 
     def _read_load_and_ledger(self, feed: LoadStatsReader) -> None:
         since = max(self._cluster.clock.now() - HISTORY_S, first_healthy_at(self._cluster.deployment))

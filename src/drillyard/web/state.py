@@ -8,7 +8,7 @@ can send only the sections that changed.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass, field, replace
 from typing import TYPE_CHECKING, Any
 
 from drillyard.actions.table import actions
@@ -82,6 +82,7 @@ class DashboardData:
     may_act: bool = False
     trial: PublicTrialStatus | None = None
     may_answer: bool = False  # True if the trial has a human operator
+    causes: dict[str, str] = field(default_factory=dict)  # the drill's own causes, for a human operator
 
 
 def build_state(known: DashboardData) -> State:
@@ -97,6 +98,7 @@ def build_state(known: DashboardData) -> State:
         "at": round(seen.at, 3),
         "may_act": known.may_act,
         "trial": None if known.trial is None else asdict(known.trial) | {"may_answer": known.may_answer},
+        "causes": known.causes,
         "head": _build_headline(known, status),
         "tolerates": list(survivability.text),
         "members": list(_build_member_cards(known, status, survivability)),

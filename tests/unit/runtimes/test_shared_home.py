@@ -62,7 +62,7 @@ def test_trials_that_begin_together_get_folders_of_their_own(tmp_path: Path) -> 
 
 
 def test_session_is_found_by_cluster_name(tmp_path: Path) -> None:
-    first, _ = (human._write_session_file(tmp_path, name, f"desk of {name}") for name in "ab")
+    first, _ = (human._write_session_file(tmp_path, name, f"desk of {name}", {}) for name in "ab")
     assert human.find_session_url(tmp_path, "a") == "desk of a"
     with pytest.raises(Misuse, match="--name"):
         human.find_session_url(tmp_path)

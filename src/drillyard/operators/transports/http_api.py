@@ -42,7 +42,7 @@ REQUESTS = {
     "POST withdraw": 'retract a diagnosis: {"members": ["tikv1"]}; omit members to retract all diagnoses',
     "POST ask-consent": 'ask the cluster owner: {"action": "replace", "arguments": {"member": "tikv1"}, "reason": "…"}',
     "POST done": 'report that you have fixed the cause or made the requested change; optional body: {"note": "…"}',
-    "POST hand-over": "report that someone else has to fix the cause, or you decline the request; accepts a note",
+    "POST hand-over": "leave the cause or a follow-up to someone else, or decline the request; accepts a note",
     "POST nothing-wrong": "report a false alarm, or a problem that clears up by itself; accepts a note",
     "GET tools": "list the actions and these requests as tools for a language model, with JSON schemas",
     "POST tools/NAME": "call a tool; the body is a JSON object with its arguments",

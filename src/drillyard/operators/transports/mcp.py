@@ -37,6 +37,7 @@ from drillyard.operators.tools import (
     ToolResult,
     TrialOver,
     action_tools,
+    describe_causes,
     to_tool_result,
     trial_tools,
 )
@@ -47,7 +48,9 @@ from drillyard.system.waiting import run_shielded
 INSTRUCTIONS = """These tools operate a TiKV cluster, which consists of PD members and TiKV stores. Inspect the
 cluster before you act, make the smallest effective change, and give a reason for each change."""
 ON_CALL = "You are on call for a TiKV cluster. Call `task` first to get your instructions."
+PATH = "/mcp"
 NEXT_TRIAL = "call `task` to start the next trial, if there is one"
+TOOLS_CHANGED = "The `diagnose` tool has changed, so list the tools again if you can."
 _CONSENT_SCHEMA: dict[str, Any] = {
     "type": "object",
     "properties": {"allow": {"type": "boolean", "title": "Allow this action"}},
@@ -66,7 +69,7 @@ def create_action_server(session: OperatorSession) -> Server[Any]:
             await session.call(name, arguments, reason, partial(_ask_user_for_consent, context, params))
         )
 
-    return _create_server(action_tools(), call, INSTRUCTIONS)
+    return _create_server(action_tools, call, INSTRUCTIONS)
 
 
 class TrialServer:
@@ -74,10 +77,14 @@ class TrialServer:
 
     A delayed call meant for a finished trial must not act on the next trial. The next trial therefore starts only
     when the client calls the `task` tool or reconnects.
+
+    The `diagnose` tool lists the causes of the latest trial, or `causes` before the first. A stateless server cannot
+    announce that its tools have changed, so `task` also gives the causes if the client's list is out of date.
     """
 
     def __init__(self, causes: Mapping[str, str]) -> None:
-        self.server = _create_server([*action_tools(), *trial_tools(causes)], self._call, ON_CALL)
+        self._causes = self._listed_causes = causes
+        self.server = _create_server(self._list_tools, self._call, ON_CALL)
         self.server.middleware.append(self._on_request)
         self._tools: SessionTools | None = None
         self._has_trial = asyncio.Event()
@@ -88,6 +95,7 @@ class TrialServer:
     @contextmanager
     def serve_trial(self, tools: SessionTools) -> Iterator[None]:
         session, self._tools = tools.session, tools
+        self._causes = session.causes
         self.server.instructions = session.terms.task or ON_CALL
         self._has_trial.set()
         try:
@@ -105,12 +113,12 @@ class TrialServer:
             await asyncio.wait_for(self._is_informed.wait(), within_s)
 
     @asynccontextmanager
-    async def serve_http(self, port: int = 0, path: str = "/mcp") -> AsyncIterator[str]:
+    async def serve_http(self, port: int = 0) -> AsyncIterator[str]:
         """Serve stateless MCP over HTTP on loopback, and yield the URL."""
         with open_listener(port) as listener:
-            task = asyncio.create_task(self.serve_listener(listener, path))
+            task = asyncio.create_task(self.serve_listener(listener, PATH))
             try:
-                yield f"http://{LOOPBACK}:{listener.getsockname()[1]}{path}"
+                yield f"http://{LOOPBACK}:{listener.getsockname()[1]}{PATH}"
             finally:
                 task.cancel()
                 await run_shielded(asyncio.wait([task]))
@@ -126,6 +134,10 @@ class TrialServer:
         )
         await serve_listener(app, listener)
 
+    def _list_tools(self) -> list[Tool]:
+        self._listed_causes = self._causes
+        return [*action_tools(), *trial_tools(self._causes)]
+
     async def _on_request(self, ctx: Context, call_next: Callable[[Context], Awaitable[Any]]) -> Any:
         if ctx.method in ("initialize", "server/discover"):
             self._client_is_on_old_trial = False
@@ -140,10 +152,13 @@ class TrialServer:
                     await asyncio.wait_for(self._has_trial.wait(), USUAL_WAIT_S)
                 return ToolResult("no trial was running, but one may be starting; try again", is_error=True)
             self._client_is_on_old_trial = False
-            return await self._tools.call(params.name, arguments)
+            result = await self._tools.call(params.name, arguments)
         except TrialOver:
             self._is_informed.set()
             raise TrialOver(NEXT_TRIAL) from None
+        if params.name == "task" and self._listed_causes != self._causes:
+            return ToolResult(f"{result.value}\n\n{TOOLS_CHANGED} {describe_causes(self._causes)}")
+        return result
 
 
 async def serve_stdio(server: Server[Any]) -> None:
@@ -154,14 +169,12 @@ async def serve_stdio(server: Server[Any]) -> None:
 async def serve_http(server: Server[Any], port: int, on_ready: Callable[[str], None]) -> None:
     """Serve MCP over HTTP on loopback, and call `on_ready` with the URL once the server is listening."""
     app = server.streamable_http_app(host=LOOPBACK, max_request_body_size=MAX_REQUEST_BYTES)
-    await serve(app, port, lambda given: on_ready(f"http://{LOOPBACK}:{given}/mcp"))
+    await serve(app, port, lambda given: on_ready(f"http://{LOOPBACK}:{given}{PATH}"))
 
 
-def _create_server(tools: Sequence[Tool], call: Call, instructions: str) -> Server[Any]:
-    listed = [_to_mcp_tool(tool) for tool in tools]
-
+def _create_server(tools: Callable[[], Sequence[Tool]], call: Call, instructions: str) -> Server[Any]:
     async def list_tools(context: Context, params: Any) -> types.ListToolsResult:
-        return types.ListToolsResult(tools=listed)
+        return types.ListToolsResult(tools=[_to_mcp_tool(tool) for tool in tools()])
 
     async def call_tool(
         context: Context, params: types.CallToolRequestParams
