@@ -1,4 +1,4 @@
-"""Expert rules for members that are down or still starting while their host is reachable."""
+"""Expert rules for members that are down, paused or still starting while their host is reachable."""
 
 from __future__ import annotations
 
@@ -29,6 +29,16 @@ async def _find_down_store_by_log(view: CachedClusterView, pattern: str) -> str 
 async def _start_members(view: CachedClusterView, *members: str) -> Resolution:
     for member in members:
         await view.run_action("start", member=member)
+    await asyncio.sleep(CATCH_UP_S)
+    return Resolution.REPAIRED
+
+
+async def handle_paused_members(view: CachedClusterView) -> Resolution | None:
+    if not (names := [one["name"] for role in ("pd", "tikv") for one in await view.members(role, "paused")]):
+        return None
+    view.diagnose("paused", names)
+    for name in names:
+        await view.run_action("resume", member=name)
     await asyncio.sleep(CATCH_UP_S)
     return Resolution.REPAIRED
 

@@ -1,15 +1,16 @@
-"""Expert rule for stores that are low on disk space, because of either old MVCC versions or live data."""
+"""Expert rule for stores that are low on disk space, because of old MVCC versions, live data or other files."""
 
 from __future__ import annotations
 
 import asyncio
+from statistics import median
 from typing import Any
 
 from drillyard.clients import response_parsing
 from drillyard.model.drill_expectations import Resolution
 from drillyard.operators.builtin.expert.view import CachedClusterView
 
-LOW_FREE_FRACTION = 0.35
+LOW_FREE_FRACTION, AMPLE_FREE_FRACTION = 0.35, 0.6
 RENEWAL_S, GC_WAIT_S = 8.0, 20.0
 
 
@@ -23,12 +24,13 @@ async def _read_service_safe_points(view: CachedClusterView) -> dict[str, Any]:
 
 
 async def handle_low_space(view: CachedClusterView) -> Resolution | None:
-    if not (
-        stores := [
-            name for name, entry in (await view.stores()).items() if free_space_fraction(entry) < LOW_FREE_FRACTION
-        ]
-    ):
+    free = {name: free_space_fraction(entry) for name, entry in (await view.stores()).items()}
+    if not (stores := [name for name in free if free[name] < LOW_FREE_FRACTION]):
         return None
+    if median(free.values()) > AMPLE_FREE_FRACTION:  # replicated data would have filled the other stores too
+        view.diagnose("disk-full", stores)
+        await _grow_disks(view, stores)
+        return Resolution.REPAIRED
     services = await _read_service_safe_points(view)
     oldest = min(services, key=lambda name: services[name]["safe_point"], default=None)
     if oldest is None:

@@ -21,6 +21,16 @@ async def _evict_leaders(view: CachedClusterView, store: str) -> Resolution:
     return Resolution.HANDED_OVER
 
 
+async def handle_leftover_eviction(view: CachedClusterView) -> Resolution | None:
+    """Remove a manual leader eviction. This must run before the rules that evict leaders themselves."""
+    for scheduler in await view.read("schedulers"):
+        if scheduler["name"] == "evict-leader-scheduler":
+            view.diagnose("leaders-evicted", scheduler["members"])
+            await view.run_action("remove-scheduler", scheduler=scheduler["name"])
+            return Resolution.REPAIRED
+    return None
+
+
 async def handle_network_faults(view: CachedClusterView) -> Resolution | None:
     leader, stores = await pd.find_pd_leader(view), await view.running_members("tikv")
     for store in stores:
@@ -108,6 +118,7 @@ async def handle_disabled_merges(view: CachedClusterView) -> Resolution | None:
 
 
 RULES = (
+    handle_leftover_eviction,
     handle_network_faults,
     handle_hung_disk,
     handle_slow_disks,

@@ -33,12 +33,13 @@ class CachedClusterView:
     def diagnose(self, cause: str, subjects: Sequence[str] = ()) -> None:
         self.session.diagnose(cause, subjects)
 
-    async def wait_until(self, is_so: Callable[[CachedClusterView], Awaitable[object]]) -> None:
-        """Poll the condition, with a fresh view each time, until it is true or `WAIT_TIMEOUT_S` has elapsed."""
+    async def wait_until(self, is_so: Callable[[CachedClusterView], Awaitable[object]]) -> bool:
+        """Poll the condition, with a fresh view each time, until it is true. Return False after `WAIT_TIMEOUT_S`."""
         for _ in range(int(WAIT_TIMEOUT_S / POLL_S)):
             if await is_so(CachedClusterView(self.session)):
-                return
+                return True
             await asyncio.sleep(POLL_S)
+        return False
 
     async def members(self, role: str, *states: str) -> list[dict[str, Any]]:
         listed = (await self.read("members")).get("members", ())
