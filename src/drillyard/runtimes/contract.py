@@ -51,7 +51,7 @@ class UpRequest:
     port: int | None = None  # client port of the first PD
     relays: bool = False  # put relays in front of real servers, to support `Ability.LINK_RULES`
     context: str | None = None  # Kubernetes context
-    hides_host: bool = False  # local members report `system.standard_host` instead of this machine
+    hides_host: bool = False  # local members report `emulator.host.standard_host` instead of this machine
 
 
 @dataclass(frozen=True, slots=True)

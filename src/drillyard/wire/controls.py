@@ -10,3 +10,4 @@ SLOW_START_FILE = ".io"
 
 SECRET_HEADER = "X-Drillyard-Secret"  # noqa: S105 - a header name, not a secret
 SECRET_FILE_VARIABLE = "DRILLYARD_SECRET_FILE"  # noqa: S105 - this variable holds the path to the secret
+STANDARD_HOST_VARIABLE = "DRILLYARD_STANDARD_HOST"  # if set, a member hides the machine that it runs on

@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 from drillyard.api import Yard
+from drillyard.emulator.host import standard_host
 from drillyard.operators.builtin.expert.space import free_space_fraction
 from drillyard.operators.builtin.expert.view import CachedClusterView
-from drillyard.system import standard_host
 
 pytestmark = pytest.mark.timeout(600)
 UNUSUAL_HOST = """

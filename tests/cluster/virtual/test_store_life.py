@@ -1,7 +1,7 @@
 """A store under a fake PD: failover, snapshots, PD's scheduling steps and a full disk."""
 
+from drillyard.emulator.host.standard_host import DISK_BYTES
 from drillyard.model.deployment import Operation
-from drillyard.system.standard_host import DISK_BYTES
 from drillyard.wire import kvrpcpb, metapb, pdpb
 from drillyard.wire.services import TIKV
 from tests.support.tikv_members import kind_of

@@ -21,7 +21,8 @@ from itertools import accumulate
 from pathlib import Path
 from typing import Generic, TypeVar
 
-from drillyard.system import environment, standard_host
+from drillyard.emulator.host import standard_host
+from drillyard.system import environment
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 LATENCY_BUCKETS = (

@@ -39,7 +39,7 @@ from typing import Any, NoReturn, Self, TypeVar
 import rocksdict
 from msgspec import Struct
 
-from drillyard.emulator.host import raft_codec
+from drillyard.emulator.host import raft_codec, standard_host
 from drillyard.emulator.host.cursors import Cursor, CursorRange, Pair, StorageSnapshot, TooManyTombstones
 from drillyard.emulator.host.data_directory import (
     DataDirectory,
@@ -53,7 +53,7 @@ from drillyard.emulator.host.data_directory import (
 )
 from drillyard.emulator.host.rocksdb_logs import find_recyclable_header, find_truncation_offset, intact_length
 from drillyard.emulator.raft.types import HardState, LogEntry, Ready
-from drillyard.system import environment, standard_host
+from drillyard.system import environment
 
 __all__ = [
     "Batch",

@@ -22,7 +22,7 @@ from collections.abc import Sequence
 
 from google.protobuf.message import DecodeError
 
-from drillyard.emulator.host import flags
+from drillyard.emulator.host import flags, standard_host
 from drillyard.emulator.host.logs import Logger
 from drillyard.emulator.host.member import FatalServerError
 from drillyard.emulator.host.raft_codec import MalformedRecord
@@ -31,7 +31,7 @@ from drillyard.emulator.pd.member import PdMemberIdentity, split_url
 from drillyard.emulator.placement.config import PdOptions
 from drillyard.emulator.placement.membership import SAME_NAME
 from drillyard.emulator.version import EMULATED_VERSION, GIT_HASH
-from drillyard.system import environment, standard_host
+from drillyard.system import environment
 from drillyard.wire import drillpb, pdpb
 from drillyard.wire.rpc import Channel, RpcError
 from drillyard.wire.services import MEMBERS, PD

@@ -21,7 +21,7 @@ import sys
 from collections.abc import Coroutine, Sequence
 from typing import Any
 
-from drillyard.emulator.host import flags
+from drillyard.emulator.host import flags, standard_host
 from drillyard.emulator.host.disk_space_limit import DiskSpaceLimiter
 from drillyard.emulator.host.logs import Logger, open_log
 from drillyard.emulator.host.member import FatalServerError, ServerProcess, enable_tls, exit_process, run
@@ -70,7 +70,7 @@ from drillyard.emulator.tikv.transactions import TxnKv
 from drillyard.emulator.tikv.ttl_sweeper import TtlSweeper
 from drillyard.emulator.tikv.txn_metrics import TxnMetrics
 from drillyard.emulator.version import EMULATED_VERSION, GIT_HASH, ON_DISK_FORMAT
-from drillyard.system import environment, standard_host
+from drillyard.system import environment
 from drillyard.system.release import exit_on_release_mismatch
 from drillyard.wire import controls, drillpb, metapb, pdpb, services
 from drillyard.wire.rpc import Handlers

@@ -72,7 +72,7 @@ class Executables:
     pd: Executable = Executable()
     tikv: Executable = Executable()
     has_relays: bool = False  # run each real server behind a relay, to support network faults
-    hides_host: bool = False  # start the members with `standard_host.VARIABLES`
+    hides_host: bool = False  # see `UpRequest.hides_host`
 
     def is_relayed(self, role: Role) -> bool:
         return self.has_relays and self.for_role(role).kind == REAL

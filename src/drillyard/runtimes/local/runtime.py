@@ -60,11 +60,12 @@ from drillyard.runtimes.local.resizing import LocalResizer
 from drillyard.runtimes.local.sockets import keeper_socket, relay_socket
 from drillyard.runtimes.local.stray_processes import LocalStrayProcesses
 from drillyard.runtimes.registry import LOCAL
-from drillyard.system import ports, release, standard_host
+from drillyard.system import ports, release
 from drillyard.system.locks import command_lock
 from drillyard.system.processes import identity, signal_if_same
 from drillyard.system.waiting import CLOCK, Deadline, poll_until, run_shielded
 from drillyard.wire import tls
+from drillyard.wire.controls import STANDARD_HOST_VARIABLE
 
 MEMBER_MARGIN_S = 10.0  # added to a member's grace period to get the request timeout
 RELAY_EXIT_TIMEOUT_S = 10.0
@@ -208,7 +209,7 @@ class LocalRuntime:
         for member in plan.topology.members:
             for port in member.ports.values():
                 hold.reserve(member.host, port)
-        variables = standard_host.VARIABLES if plan.executables.hides_host else {}
+        variables = {STANDARD_HOST_VARIABLE: "1", "TZ": "UTC"} if plan.executables.hides_host else {}
         try:
             keeper_client.launch(plan.directory, lock, hold.handles, self.home.owner_exit_fd(plan.name), variables)
         finally:

@@ -12,6 +12,7 @@ import platform
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
+from drillyard.emulator.host import standard_host
 from drillyard.emulator.host.http import HttpRequest, HttpResponse
 from drillyard.emulator.pd.routes.base import (
     NOT_BOOTSTRAPPED,
@@ -51,7 +52,6 @@ from drillyard.emulator.placement.settings import (
 )
 from drillyard.emulator.placement.stores import parse_version
 from drillyard.emulator.placement.views import Json
-from drillyard.system import standard_host
 from drillyard.wire import drillpb, metapb
 
 SECTIONS = ("schedule", "replication", "pd-server", "replication-mode", "keyspace", "micro-service")

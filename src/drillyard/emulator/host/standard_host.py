@@ -1,6 +1,6 @@
 """The machine that emulated members report in place of the real one, so that a trial looks the same everywhere.
 
-It applies on virtual time, and in processes that were started with `VARIABLES`.
+It applies on virtual time, and in processes that were started with `STANDARD_HOST_VARIABLE`.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ import sys
 from pathlib import Path
 
 from drillyard.system import environment
+from drillyard.wire.controls import STANDARD_HOST_VARIABLE
 
 NAME = "localhost"
 CPUS = 1
@@ -17,12 +18,10 @@ MEMORY_BYTES = 8 << 30
 DISK_BYTES = 100 << 30  # each member has a disk of its own
 OPEN_FILES = 1_000_000
 PROGRAM_DIRECTORY = "/usr/bin"
-_SWITCH = "DRILLYARD_STANDARD_HOST"
-VARIABLES = {_SWITCH: "1", "TZ": "UTC"}
 
 
 def is_active() -> bool:
-    return environment.current().is_virtual or _SWITCH in os.environ
+    return environment.current().is_virtual or STANDARD_HOST_VARIABLE in os.environ
 
 
 def program_directory() -> str:
