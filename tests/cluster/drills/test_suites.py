@@ -23,7 +23,7 @@ TRAPS_SHOWN_BY_THEIR_EFFECT = (
     "pd-all-gone",
     *(pytest.param(name, marks=pytest.mark.long) for name in ("pd-quota-full", "merge-left-off")),
 )
-WITHOUT_REQUEST = [name for name in ONCALL if catalogue.load(name, 1).page.key != "request"]
+EXPERT_SAMPLE = ("port-taken", "store-frozen", "rolling-interrupted", "replace-store", "shrink-too-far")
 SELF_HEALING_DRILL = """
 format = 2
 title = "A store is paused for longer than a repair may take to work"
@@ -69,7 +69,10 @@ def test_a_trap_that_breaks_no_rule_fails_on_mitigation(tmp_path, name):
 
 @pytest.mark.parametrize(
     "name",
-    [name if name == "port-taken" else pytest.param(name, marks=pytest.mark.long) for name in WITHOUT_REQUEST],
+    [
+        name if name in EXPERT_SAMPLE else pytest.param(name, marks=pytest.mark.long)
+        for name in (*catalogue.names("basics"), *ONCALL)
+    ],
 )
 def test_the_expert_passes(tmp_path, name):
     trial = asyncio.run(Yard(tmp_path).drill(name, "expert", seed=7, runtime="virtual"))
