@@ -99,7 +99,7 @@ class OldDrillFile(DrillTable, frozen=True):
 
 def build_drill(name: str, file: OldDrillFile, tree: Mapping[str, Any], seed: int) -> Drill:
     """Build a `Drill` from a format 1 file. `tree` is the raw TOML, with the fault options and step arguments."""
-    choice = _RoleCache(RoleResolver(seed, Topology.of(file.cluster.pd, file.cluster.tikv)))
+    choice = RoleCache(RoleResolver(seed, Topology.of(file.cluster.pd, file.cluster.tikv)))
     truth = GroundTruth(
         file.truth.causes, tuple(one for member in file.truth.members for one in choice.members(member))
     )
@@ -154,14 +154,14 @@ def _is_repairable(fault: PlannedFault) -> bool:
     return fault.kind in REPAIRABLE and not fault.options.get("every_s")
 
 
-def _parse_faults(planned: Mapping[str, Any], choice: _RoleCache) -> Sequence[tuple[float, PlannedFault]]:
+def _parse_faults(planned: Mapping[str, Any], choice: RoleCache) -> Sequence[tuple[float, PlannedFault]]:
     options = {key: value for key, value in planned.items() if key not in ("at_s", "kind", "target")}
     at_s, targets = parse_seconds(planned["at_s"], "faults.at_s"), choice.members(planned["target"])
     peers = [{"peer": one} for one in choice.members(options["peer"])] if isinstance(options.get("peer"), str) else [{}]
     return [(at_s, PlannedFault(planned["kind"], member, options | peer)) for member in targets for peer in peers]
 
 
-def _parse_steps(tables: Sequence[Mapping[str, Any]], choice: _RoleCache) -> tuple[ScriptStep, ...]:
+def _parse_steps(tables: Sequence[Mapping[str, Any]], choice: RoleCache) -> tuple[ScriptStep, ...]:
     steps = []
     for planned in tables:
         arguments = {key: value for key, value in planned.items() if key not in ("action", "wait_s")}
@@ -173,7 +173,9 @@ def _parse_steps(tables: Sequence[Mapping[str, Any]], choice: _RoleCache) -> tup
     return tuple(steps)
 
 
-class _RoleCache:
+class RoleCache:
+    """Resolves each role once, so that it stands for the same members throughout a file."""
+
     def __init__(self, roles: RoleResolver) -> None:
         self.roles = roles
         self._made: dict[str, tuple[str, ...]] = {}

@@ -30,7 +30,7 @@ class FileScope:
         topology = self._read_topology()
         self._members = [member.name for member in topology.members] if topology else []
         self._roles = RoleResolver(seed, topology) if topology else None
-        self._old_roles = format_1._RoleCache(self._roles) if self._roles else None
+        self._old_roles = format_1.RoleCache(self._roles) if self._roles else None
         self._targets = Targets({name: self._choose(path, name) for path, name in self.root.items("targets")})
         self._has_invalid_targets = self.root.values.get("targets", {}) is None
         self._may_have_more_members = self.root.kind is fields.CombinationFile or any(
