@@ -48,3 +48,12 @@ async def _bring_back(cluster: ClusterAccess) -> list[IncidentChange]:
 
 def test_a_killed_store_is_an_incident_and_comes_back(virtual_cluster):
     assert virtual_cluster(_bring_back) == [IncidentChange.OPENED, IncidentChange.CLOSED]
+
+
+def test_a_limit_for_all_stores_applies_to_a_store_that_joins_later(virtual_cluster):
+    async def limits_after_scaling(cluster):
+        await cluster.pd.request("POST", "/stores/limit", {"rate": 600, "type": "add-peer"})
+        await ActionExecutor(cluster, Policy.ALL).call("scale", {"tikv": 4})
+        return list((await cluster.pd.request("GET", "/stores/limit")).values())
+
+    assert virtual_cluster(limits_after_scaling) == [{"add-peer": 600, "remove-peer": 15}] * 4

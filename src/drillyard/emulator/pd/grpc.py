@@ -152,7 +152,12 @@ class PdService(PdServiceBase):
             return pdpb.PutStoreResponse(header=self._header(Refusal(pdpb.UNKNOWN, "invalid put store <nil>")))
         if mistake := self._validate_store_labels(request.store):
             return pdpb.PutStoreResponse(header=self._header(Refusal(pdpb.UNKNOWN, mistake)))
+        limits = {} if request.store.id in self._cluster.stores else dict(self._member.default_store_limits)
         outcome = await self._await_as_leader(leadership.consensus.submit(drillpb.PdCommand(put_store=request.store)))
+        for kind, rate in limits.items() if outcome.refusal is None else ():
+            is_add = kind == "add-peer"
+            limit = drillpb.PdStoreLimit(store_id=request.store.id, rate=rate, add_peer=is_add, remove_peer=not is_add)
+            await self._await_as_leader(leadership.consensus.submit(drillpb.PdCommand(limit_store=limit)))
         return pdpb.PutStoreResponse(header=self._header(outcome.refusal))
 
     def _validate_store_labels(self, store: metapb.Store) -> str:

@@ -86,6 +86,8 @@ class PdMember:
         self.consensus = consensus
         self.settings = context.settings
         self.options = context.settings.options
+        # Limits for stores that register later, by type. As in real PD, they are not replicated or saved.
+        self.default_store_limits: dict[str, float] = {}
         self.leadership: PdLeadership | None = None
         self.upkeep: EtcdMaintenance | None = None  # set only while this member is the etcd leader
         self.changed = asyncio.Event()  # set, then replaced, whenever the known leader may have changed

@@ -281,6 +281,8 @@ class StoreRoutes(RouteGroup):
             wanted = {(label.key, label.value) for label in _parse_labels(labels)}
         if labels is None and await self._try_set_ttl_limit(request, limit, list(self._cluster.stores)):
             return json_response("Set store limit successfully.")
+        if labels is None:
+            self._member.default_store_limits |= dict.fromkeys(_limit_types(limit), limit.rate)
         for store in list(self._cluster.stores.values()):
             has_it = wanted is None or any((label.key, label.value) in wanted for label in store.labels)
             if store.state != metapb.Tombstone and has_it:
@@ -299,13 +301,14 @@ class StoreRoutes(RouteGroup):
         span_s = parse_int(text) if text else 0
         if span_s is None:
             raise HttpRefused(invalid_int_response(text))
-        kinds = [
-            kind for kind, is_meant in zip(LIMIT_TYPES, (limit.add_peer, limit.remove_peer), strict=True) if is_meant
-        ]
         if span_s > 0:
-            values = {f"{kind}-{store_id}": limit.rate for kind in kinds for store_id in store_ids}
+            values = {f"{kind}-{store_id}": limit.rate for kind in _limit_types(limit) for store_id in store_ids}
             await self._save_ttl_settings(values, span_s)
         return span_s > 0
+
+
+def _limit_types(limit: drillpb.PdStoreLimit) -> list[str]:
+    return [kind for kind, is_meant in zip(LIMIT_TYPES, (limit.add_peer, limit.remove_peer), strict=True) if is_meant]
 
 
 def _outcome_response(outcome: CommandOutcome, done: str, failure: int = 400) -> HttpResponse:
