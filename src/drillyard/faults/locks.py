@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from drillyard.clients.txn import TxnClient
 
 MAX_KEYS = 1000
+SCAN_TIMEOUT_S = 30.0  # the scan waits for the locks of running transactions, which another fault may slow down
 MAX_IN_FLIGHT = 16
 ATTEMPTS = 3
 NO_WAIT = -1
@@ -84,7 +85,7 @@ async def _plan_undo(cluster: ClusterAccess, fault: Fault) -> Undo:
     cluster_id = await cluster.pd.cluster_id()
     end = prefix.rstrip(b"\xff")
     end = end[:-1] + bytes([end[-1] + 1]) if end else b""
-    async with cluster.txn_client() as client:
+    async with cluster.txn_client(SCAN_TIMEOUT_S) as client:
         snapshot = await client.snapshot()
         found = [key for key, _ in await snapshot.scan(prefix, end, count)]
     made = (prefix + b"%d" % number for number in range(count))
