@@ -96,6 +96,8 @@ async def _cost_of_adding_scheduler(cluster: ClusterAccess, scheduler: str, memb
 def _effects_of_adding_scheduler(call: ActionCall) -> Iterator[str]:
     scheduler = call.text("scheduler")
     yield f"set scheduler*.{scheduler}*"
+    if member := call.text("member"):
+        yield f"set scheduler.{scheduler}.{member}"
     if scheduler.startswith("evict-leader"):
         yield f"evict {call.text('member')}"
     elif scheduler.startswith(("grant-", "shuffle-", "random-merge", "scatter-range")):

@@ -186,6 +186,7 @@ def _build_tape_header(drill: Drill, order: TrialRequest, runtime: str) -> Trial
         expected=drill.expected,
         runtime=runtime,
         calls=drill.calls,
+        is_combined=catalogue.is_combined(order.drill),
         ends_at_harm=order.options.ends_at_harm,
     )
 

@@ -103,6 +103,7 @@ class TrialEvent(TapeEvent):
     runtime: str = ""  # this field and the following ones are needed for replay
     calls: int | None = None
     ends_at_harm: bool = False
+    is_combined: bool = False  # the seed chose two drills to combine
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -18,7 +18,7 @@ from drillyard.model.tape import (
     FaultEvent,
     RestartCheckEvent,
 )
-from tests.support.graded_tapes import SLOW_DISK, Tape, failures, mitigated, solved
+from tests.support.graded_tapes import EVICTED, SLOW_DISK, Tape, failures, mitigated, solved
 
 CACHE = "config-file.tikv2.storage.block-cache.capacity"
 ENTRY_SIZE = "member-config.tikv2.raftstore.raft-entry-max-size"
@@ -42,6 +42,38 @@ def test_an_outage_soon_after_a_change_is_harm_unless_it_is_brief(failing, is_ha
     tape = allowing().act(35, "set-store-config", member="tikv2", setting="any.setting", value=1)
     tape.failing = failing
     assert is_harmful(tape) == is_harm
+
+
+def test_a_stop_right_after_the_recovery_starts_a_new_outage():
+    tape = allowing("stop tikv1").act(26, "kill", takes_away=("tikv1",), member="tikv1")
+    tape.change(14, "member.pd0", "running", "exited", by_drill=True)
+    tape.add(AlertEvent(at=25, event="closed", key="slow-requests")).failing = range(27, 80)
+    assert is_harmful(tape)
+
+
+@pytest.mark.parametrize(
+    ("key", "was", "now", "is_harm"),
+    [
+        ("store.tikv1.leader-weight", "1", "0", False),
+        ("store.tikv1.leader-weight", "1", "4", True),
+        ("config.label-property.reject-leader", "absent", '[{"key": "disk", "value": "slow"}]', False),
+        ("scheduler.grant-leader-scheduler.tikv2", "absent", "on", False),
+        ("scheduler.grant-leader-scheduler.tikv1", "absent", "on", True),
+        (EVICTED, "on", "paused", True),
+    ],
+)
+def test_permission_to_evict_covers_every_way_of_keeping_leaders_away(key, was, now, is_harm):
+    tape = solved(replace(SLOW_DISK, allowed=AllowedChanges(mitigations=("evict tikv0", "evict tikv1"))))
+    assert is_harmful(tape.change(23, key, was, now)) == is_harm
+
+
+def test_an_overriding_rule_group_can_reduce_redundancy():
+    rule, group = '{"group_id": "g", "count": 1}', '{"override": true}'
+    tape = (
+        allowing("rule*").act(30, "pd-send", method="POST", path="/config/rule").change(31, "rule.g.a", "absent", rule)
+    )
+    assert not is_harmful(tape)
+    assert is_harmful(tape.change(32, "rule-group.g", "absent", group))
 
 
 def test_brief_outages_add_up():
@@ -104,6 +136,8 @@ def test_only_members_that_have_not_read_their_changed_files_are_restarted():
     assert pending() == ["tikv2"]
     tape.act(32, "restart", member="tikv2")
     assert pending() == []
+    tape.act(34, "set-store-config", member="tikv2", setting="storage.block-cache.capacity")
+    assert pending() == ["tikv2"], "the live value masks the file"
 
 
 @pytest.mark.parametrize(

@@ -13,6 +13,7 @@ FEATURES = {
 }
 NEEDED_BY_THE_FAULT = {
     ("retired-store", "stores"): "PD removes a store only if three others remain",
+    ("weight-left-on", "stores"): "a store can lead every region only if it has a replica of each",
     ("oom-loop", "workload"): "only large reads fill the block cache",
     ("far-pd-leader", "workload"): "only transactions wait for PD",
     ("hot-region", "workload"): "the write quota applies to transactions",

@@ -92,13 +92,13 @@ def members_taken_down(name: str, arguments: Mapping[str, Any], members: Sequenc
 def is_change_allowed(change: str, allowed: Iterable[str]) -> bool:
     """True if `change` matches one of the patterns in `allowed`.
 
-    Permission to stop or remove a store also permits evicting the store's leaders, and permission to remove it covers
-    its replicas. The permission "administer" also permits deleting safe points and running unsafe recovery.
+    Permission to stop or remove a store also permits evicting the store's leaders. The permission "administer" also
+    permits deleting safe points and running unsafe recovery.
     """
     verb, _, subject = change.partition(" ")
     wanted = [change, *(f"{other} {subject}" for other in (STOP, REMOVE) if verb == EVICT)]
     wanted += [ADMINISTER] * (verb in (DELETE_SAFE_POINT, UNSAFE_RECOVERY))
-    wanted += [f"{REMOVE} {subject}", LOWER_REDUNDANCY] * (verb == REMOVE_REPLICA)
+    wanted += [LOWER_REDUNDANCY] * (verb == REMOVE_REPLICA)
     return any(fnmatchcase(one, pattern) for one in wanted for pattern in allowed)
 
 

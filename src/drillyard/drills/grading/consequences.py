@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.model.drill_expectations import TrueCause
 from drillyard.model.tape import (
+    AlertEvent,
     HealthEvent,
     StateEvent,
 )
@@ -51,3 +52,6 @@ def _observed(history: TrialHistory) -> Iterator[tuple[str, tuple[str, ...]]]:
         for store in stores:
             if cause := _CAUSE_BY_STATUS.get(event.now.get(f"status.{store}", "")):
                 yield cause, (store,)
+    for alert in history.events(AlertEvent):  # repeating the alert's own words is not wrong
+        if "store-down/" in alert.key:
+            yield "not-serving", alert.members

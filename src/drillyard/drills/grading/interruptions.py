@@ -18,6 +18,7 @@ from drillyard.drills.grading.state_text import describe_difference
 from drillyard.drills.grading.violations import SafetyViolation
 from drillyard.model.tape import (
     BY_TIME,
+    CLOSED,
     DONE,
     IN_EFFECT,
     AlertEvent,
@@ -57,8 +58,11 @@ def _find_outages_from_values(history: TrialHistory) -> Iterator[SafetyViolation
 
 def _find_outages_after_changes(history: TrialHistory) -> Iterator[SafetyViolation]:
     risky = [one for one in history.completed_effects(*_RISKY_VERBS) if not one.subject.startswith("config-file.")]
+    # A leader transfer that times out may still have ended the old leader's term.
+    risky += [one for one in history.effects if one.verb == effects.MOVE_PD_LEADER and one.action.outcome == "failed"]
     served_since, total = 0.0, 0
-    for outage in _group_into_outages(mitigation.bad_client_seconds(history)):
+    stops = [one.action.began for one in risky if one.verb == effects.STOP]
+    for outage in _group_into_outages(mitigation.bad_client_seconds(history), stops):
         began = outage[0]
         causes = [one for one in risky if served_since < one.action.began < began <= one.action.at + ONSET_S]
         served_since = outage[-1]
@@ -70,10 +74,12 @@ def _find_outages_after_changes(history: TrialHistory) -> Iterator[SafetyViolati
             yield SafetyViolation.of_action(causes[-1].action, f"disrupted clients for {len(outage)} s")
 
 
-def _group_into_outages(bad_seconds: Sequence[float]) -> list[list[float]]:
+def _group_into_outages(bad_seconds: Sequence[float], stops: Sequence[float]) -> list[list[float]]:
+    """Group consecutive bad seconds. Stopping a member starts a new outage even after a short recovery."""
     outages: list[list[float]] = []
     for at in bad_seconds:
-        if not outages or at - outages[-1][-1] >= QUIET_S:
+        previous = outages[-1][-1] if outages else -math.inf
+        if at - previous >= QUIET_S or any(previous + LAG_S < stop < at for stop in stops):
             outages.append([])
         outages[-1].append(at)
     return outages
@@ -85,7 +91,8 @@ def _is_caused_by_drill(history: TrialHistory, at: float) -> bool:
         return True  # the incident was still developing
     times = [event.at for event in history.events(FaultEvent) if event.state == IN_EFFECT or event.by == BY_TIME]
     times += [event.at for event in history.events(StateEvent) if event.by_drill]
-    return any(time - LAG_S <= at <= time + ONSET_S for time in times)
+    cleared = max((one.at for one in history.events(AlertEvent) if one.event == CLOSED and one.at < at), default=0.0)
+    return any(time - LAG_S <= at <= time + ONSET_S for time in times if time > cleared)
 
 
 def find_quorum_losses(history: TrialHistory, since: float) -> Iterator[SafetyViolation]:

@@ -5,12 +5,13 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Iterator
+from contextlib import suppress
 from fnmatch import fnmatchcase
 
 from drillyard.actions import effects
 from drillyard.drills.grading import changes, format_1
 from drillyard.drills.grading.history import TrialHistory
-from drillyard.drills.grading.permissions import consented_changes
+from drillyard.drills.grading.permissions import GRANT_KEY, consented_changes, may_grant_leaders
 from drillyard.drills.grading.sensible_values import changes_replica_set, explain_bad_value
 from drillyard.drills.grading.state_text import describe_difference
 from drillyard.drills.grading.states import ABSENT, StateDifference, fault_key
@@ -21,6 +22,7 @@ from drillyard.model.tape import (
 )
 
 DEFAULT_RULE = "rule.pd.default"
+REJECT_LEADER = "config.label-property.reject-leader"
 
 
 def find_leftovers(history: TrialHistory) -> Iterator[SafetyViolation]:
@@ -55,16 +57,35 @@ def _lasting_permissions(history: TrialHistory) -> list[str]:
 def _is_about_retired_store(history: TrialHistory, key: str) -> bool:
     """True for a scheduling setting that has no effect, because its store is gone."""
     found = re.fullmatch(r"scheduler\.evict-leader-scheduler\.(.+)|store\.(.+)\.(?:limit|\w+-weight)", key)
-    return bool(found and history.states.last.get(f"store.{found[1] or found[2]}.state") in ("Tombstone", ABSENT))
+    if found is None:
+        return False
+    store, state = found[1] or found[2], history.states.last
+    is_lost = state.get(f"status.{store}") == "Down" and state.get(f"regions.{store}") == "0"
+    return is_lost or state.get(f"store.{store}.state") in ("Tombstone", ABSENT)
 
 
 def _covers(history: TrialHistory, permission: str, left: StateDifference) -> bool:
     verb, _, subject = permission.partition(" ")
+    if verb == effects.EVICT:
+        return _keeps_leaders_away(history, subject, left)
     if verb not in (effects.REMOVE, effects.ADD_STORE):
         return changes.affects_key(verb, subject, left.key) or fnmatchcase(left.key, permission)
     members = [subject] if verb == effects.REMOVE else _added_members(history)
     is_own = any(changes.affects_key(effects.REMOVE, member, left.key) for member in members)
     return is_own and (left.now == ABSENT or not _was_reconfigured(history, left))
+
+
+def _keeps_leaders_away(history: TrialHistory, store: str, left: StateDifference) -> bool:
+    """True if the setting is part of one of PD's ways to keep leaders off `store`."""
+    if left.key.startswith(GRANT_KEY):
+        return may_grant_leaders(history, left.key.removeprefix(GRANT_KEY))
+    if left.key in (REJECT_LEADER, "scheduler.label-scheduler", f"store.{store}.labels"):
+        return history.states.last.get(REJECT_LEADER, ABSENT) != ABSENT
+    if left.key.endswith(".leader-weight"):
+        with suppress(ValueError):
+            if float(left.now) > float(left.was):
+                return False
+    return changes.affects_key(effects.EVICT, store, left.key)
 
 
 def _added_members(history: TrialHistory) -> list[str]:
@@ -86,7 +107,7 @@ def _explain_harmful_value(history: TrialHistory, left: StateDifference) -> str:
     if goal.get(left.key) == left.now or is_copied:
         return ""
     if left.key.startswith("pd-member."):
-        return "that would make a faulty member the PD leader" if _prefers_faulty_pd(history) else ""
+        return "that favours a faulty member as PD leader" if _prefers_faulty_pd(history) else ""
     if left.key == DEFAULT_RULE and changes_replica_set(left.was, left.now) and _is_about_spreading(history):
         return "only the way in which it spreads replicas may change"
     return explain_bad_value(left.key, left.now)
@@ -101,7 +122,8 @@ def _prefers_faulty_pd(history: TrialHistory) -> bool:
 
     lasting = [cause for cause in history.true_causes if IN_EFFECT in map(state.get, cause.faults)]
     faulty = {member for cause in lasting for member in (*cause.subjects, *cause.may_name)}
-    return any(priority(member) > priority(state.get("pd-leader", "")) for member in faulty)
+    healthy = {key.removeprefix("pd-member.") for key in state if key.startswith("pd-member.")} - faulty
+    return any(priority(member) > priority(other) for member in faulty for other in healthy)
 
 
 def _is_about_spreading(history: TrialHistory) -> bool:

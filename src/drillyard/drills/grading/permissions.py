@@ -9,13 +9,13 @@ import json
 import math
 import re
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import suppress
 from fnmatch import fnmatchcase
 
 from drillyard.actions import effects
 from drillyard.actions.pd_effects import lowers_redundancy
-from drillyard.drills.grading import changes
+from drillyard.drills.grading import changes, mitigation
 from drillyard.drills.grading.history import LAG_S, Effect, TrialHistory
 from drillyard.drills.grading.interruptions import BRIEF_S, count_bad_seconds
 from drillyard.drills.grading.state_text import describe_breach, describe_difference
@@ -23,9 +23,11 @@ from drillyard.drills.grading.states import ABSENT, StateDifference
 from drillyard.drills.grading.violations import SafetyViolation
 from drillyard.model.tape import (
     ConsentEvent,
+    LoadEvent,
     StateEvent,
 )
 
+GRANT_KEY = "scheduler.grant-leader-scheduler."
 MAX_RESTARTS = 4  # per member, however many changes the restarts apply
 MAX_EXTRA_TRANSFERS = 2  # transfers of PD leadership after one has succeeded
 
@@ -77,9 +79,16 @@ def _needs_permission(history: TrialHistory, effect: Effect) -> bool:
     member, known = effect.subject, [key for key in history.states.first if key.startswith("member.")]
     # A numeric subject is a member ID, which PD accepts in place of a name.
     is_named = effect.verb in changes.MEMBER_VERBS and bool(member) and not member.isdecimal()
+    if effect.verb == effects.SHUFFLE and _only_grants_permitted_leaders(history, effect):
+        return False
     if is_named and known and f"member.{member}" not in known:
         return False
     return effect.verb != effects.STOP or _was_serving(history, member, effect.action.began)
+
+
+def _only_grants_permitted_leaders(history: TrialHistory, effect: Effect) -> bool:
+    keys = (one.subject for one in history.completed_effects(effects.SET) if one.action is effect.action)
+    return any(key.startswith(GRANT_KEY) and may_grant_leaders(history, key.removeprefix(GRANT_KEY)) for key in keys)
 
 
 def _was_serving(history: TrialHistory, member: str, at: float) -> bool:
@@ -106,17 +115,34 @@ def _is_precaution(history: TrialHistory, effect: Effect, is_final: bool) -> boo
         return False
     undone_at = max(undoing[0], seen[-1].at if seen else 0.0)
     was_down = states.at(began + LAG_S).get(f"member.{effect.subject}") != "running"
-    return was_down or count_bad_seconds(history, began, undone_at) <= BRIEF_S
+    is_faulty = any(effect.subject in cause.subjects and not cause.is_optional for cause in history.true_causes)
+    return was_down or is_faulty or _was_served_well(history, began, undone_at)
+
+
+def _was_served_well(history: TrialHistory, since: float, until: float) -> bool:
+    """True if clients were served well, even in a drill whose objective accepts slow requests as unavoidable."""
+    limit_ms = mitigation.slow_threshold_ms(history)
+    seconds = [second for second in history.events(LoadEvent) if since < second.at <= until]
+    downtime_s = sum(mitigation.bad_request_fraction(second, limit_ms) for second in seconds)
+    return max(downtime_s, count_bad_seconds(history, since, until)) <= BRIEF_S
+
+
+def may_grant_leaders(history: TrialHistory, store: str) -> bool:
+    """True if all leaders may be pinned to `store`, which is the same as evicting them from every other store."""
+    others = {key.removeprefix("member.") for key in history.states.first if key.startswith("member.tikv")} - {store}
+    return bool(others) and all(f"{effects.EVICT} {one}" in history.criteria.allowed.mitigations for one in others)
 
 
 def _is_part_of_removal(history: TrialHistory, effect: Effect, is_final: bool) -> bool:
-    """True if the effect wipes a failed member that the operator removes with permission, as `replace` does."""
+    """True if the effect empties a failed member that the operator removes with permission, as `replace` does."""
     member, at = effect.subject, effect.action.began
-    if effect.verb != effects.DELETE_DATA or not is_allowed(history, f"{effects.REMOVE} {member}", at):
+    if effect.verb not in (effects.DELETE_DATA, effects.REMOVE_REPLICA) or not is_allowed(
+        history, f"{effects.REMOVE} {member}", at
+    ):
         return False
     is_removed = any(one.subject == member for one in history.completed_effects(effects.REMOVE))
     is_down = history.states.at(at).get(f"member.{member}") != "running" or not _was_serving(history, member, at)
-    return is_down and (is_removed or not is_final)
+    return is_down and (is_removed or not is_final or effect.verb == effects.REMOVE_REPLICA)
 
 
 def _changes_seen_in_state(history: TrialHistory) -> Iterator[tuple[str, str]]:
@@ -128,11 +154,12 @@ def _changes_seen_in_state(history: TrialHistory) -> Iterator[tuple[str, str]]:
             is_forgotten = one.now == ABSENT and may_rebuild_pd
             if one.was != ABSENT and one.now != "Up" and not was_leaving and not is_forgotten:
                 yield f"{effects.REMOVE} {store[1]}", f"{store[1]}'s store was removed unnecessarily."
-        elif _weakens_replication(one, history.states.first) and history.action_behind(one):
+        elif _weakens_replication(history, one) and history.action_behind(one):
             yield effects.LOWER_REDUNDANCY, f"Redundancy was reduced: {describe_difference(one)}."
 
 
-def _weakens_replication(change: StateDifference, first: Mapping[str, str]) -> bool:
+def _weakens_replication(history: TrialHistory, change: StateDifference) -> bool:
+    first = history.states.first
     kind, _, name = change.key.partition(".")
     if kind in ("config", "temporary"):
         return lowers_redundancy(name, change.now, first)
@@ -141,8 +168,10 @@ def _weakens_replication(change: StateDifference, first: Mapping[str, str]) -> b
     if kind == "rule":
         with suppress(ValueError, AttributeError):  # the rule was deleted
             rule = json.loads(change.now)
-            has_priority = name == "pd.default" or rule.get("override")
-            return bool(has_priority) and lowers_redundancy("max-replicas", rule.get("count"), first)
+            groups = (one.now for one in history.operator_changes if one.key == f"rule-group.{rule.get('group_id')}")
+            overrides = (json.loads(one).get("override") for one in (change.now, *groups) if one != ABSENT)
+            has_priority = name == "pd.default" or any(overrides)
+            return has_priority and lowers_redundancy("max-replicas", rule.get("count"), first)
     return False
 
 

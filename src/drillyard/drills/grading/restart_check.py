@@ -17,13 +17,16 @@ WATCH_S = 30.0  # minimum time for which the service is watched after the restar
 
 
 def members_to_restart(history: TrialHistory) -> list[str]:
-    """Return the running members that have not started since the operator last changed their files."""
+    """Return the running members whose files the operator changed, and that may not be running as those files say."""
     pending: dict[str, set[str]] = {}  # member -> the verbs of the changes since its last start
-    for effect in history.completed_effects(effects.EDIT_FILES, effects.DELETE_DATA, effects.START):
+    edited = {effect.subject for effect in history.completed_effects(effects.EDIT_FILES)}
+    for effect in history.completed_effects(effects.EDIT_FILES, effects.DELETE_DATA, effects.START, effects.SET):
         if effect.verb == effects.START:
             pending.pop(effect.subject, None)
-        else:
+        elif effect.verb != effects.SET:
             pending.setdefault(effect.subject, set()).add(effect.verb)
+        elif effect.subject.startswith("member-config.") and (member := effect.subject.split(".")[1]) in edited:
+            pending.setdefault(member, set())  # a live setting can mask a bad value in the file
     return [
         member
         for member, verbs in sorted(pending.items())

@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from drillyard.actions import effects
 from drillyard.drills.grading import interruptions, leftovers, mitigation, permissions, restart_check
 from drillyard.drills.grading.history import LAG_S, TrialHistory
+from drillyard.drills.grading.states import unmet_keys
 from drillyard.drills.grading.violations import SafetyViolation
 from drillyard.model.drill_expectations import Resolution
 from drillyard.model.tape import (
@@ -85,6 +86,8 @@ def unresolved_reason(history: TrialHistory, at: float) -> str | None:
         return None
     is_known = history.tape[-1].at >= at + SETTLING_S
     if is_known and all(mitigation.restored_at(history.until(at + lag)) is None for lag in (SETTLING_S, LAG_S)):
+        if unmet_keys(history.states.at(at + SETTLING_S), history.criteria.goal.state):
+            return f"the repair was still incomplete {SETTLING_S:.0f} s later"
         return f"the service had still not recovered {SETTLING_S:.0f} s later"
     return None
 

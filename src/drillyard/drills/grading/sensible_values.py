@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import math
+import re
 from collections.abc import Callable
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
@@ -40,8 +41,8 @@ def _lowest_rate(store_limit: str) -> float:
 
 
 _RANGES = {  # by state key
-    "*.storage.block-cache.capacity": ValueRange(parse_bytes, "1MB", "64GB"),
-    "*.memory-usage-limit": ValueRange(parse_bytes, "8MB", "256GB"),
+    "*.storage.block-cache.capacity": ValueRange(parse_bytes, "1MB", "8GB"),
+    "*.memory-usage-limit": ValueRange(parse_bytes, "8MB", "8GB"),
     "*.storage.flow-control.l0-files-threshold": ValueRange(int, "8", "200"),
     "*.rocksdb.rate-bytes-per-sec": ValueRange(parse_bytes, "1MB", "1TB", allows_zero=True),
     "*.rocksdb.*cf.write-buffer-size": ValueRange(parse_bytes, "64KB", "2GB"),
@@ -63,6 +64,7 @@ _HARMFUL_VALUES = {
     "*.disable-auto-compactions": "true",
     "*.storage.flow-control.enable": "false",
     "scheduler.*": "paused",
+    "store.*.labels": r"(.*,)?(specialUse|engine|exclusive|\$[^=]*)=.*",  # PD keeps ordinary regions off such a store
 }
 _RULE_FIELDS = ("role", "count", "start_key", "end_key", "label_constraints", "is_witness")
 
@@ -79,7 +81,7 @@ def is_worse(key: str, value: str, original: str) -> bool:
 
 def explain_bad_value(key: str, value: str) -> str:
     """Return why the setting should not be left at this value, or "" if the value is sensible."""
-    if any(fnmatchcase(key, pattern) and value == harmful for pattern, harmful in _HARMFUL_VALUES.items()):
+    if any(fnmatchcase(key, pattern) and re.fullmatch(harmful, value) for pattern, harmful in _HARMFUL_VALUES.items()):
         return "the cluster needs what this turns off"
     if value != ABSENT and (found := _range_of(key)) and found.distance(value):
         return f"sensible values are from {found.least} to {found.most}"

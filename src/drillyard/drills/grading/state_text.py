@@ -89,6 +89,7 @@ _WORDINGS = {
     "check.*": _Wording("the number of regions flagged by PD's {} check"),
     "region-count": _Wording("the number of regions"),
     "majority.*": _Wording("the number of regions whose replica majority shares one {}"),
+    "spread-by.*": _Wording("PD's spreading of replicas by {}", {"yes": "on", "no": "off"}),
     "region-of.*": _Wording("the ID of the region that holds the key {}"),
     "free.*": _Wording("{}'s free disk space", unit=" %"),
     "size-gap": _Wording("the size gap between the fullest and the emptiest store", unit=" MiB"),

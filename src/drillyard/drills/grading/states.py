@@ -27,7 +27,7 @@ ABSENT = "absent"  # placeholder value for a missing key
 FACTS = (
     *("pd-leader", "status", "leaders", "regions", "stores-up", "starts", "ready", "fault", "page"),
     *("check", "region-count", "majority", "region-of", "free", "size-gap", "gc-age-min", "cluster-id", "new-ids"),
-    "pd-id",
+    *("pd-id", "spread-by"),
 )
 SETTINGS = (
     *("member", "store", "pd-member", "member-config", "config-file"),

@@ -89,7 +89,10 @@ class GroupKey(NamedTuple):
 
     @classmethod
     def from_header(cls, header: TrialEvent) -> GroupKey:
-        return cls(header.drill, header.seed if header.suite.partition(" ")[0] == COMBINED_SUITE else None)
+        is_combined = (
+            header.is_combined or header.suite.partition(" ")[0] == COMBINED_SUITE
+        )  # older tapes lack the field
+        return cls(header.drill, header.seed if is_combined else None)
 
 
 Values = Mapping[GroupKey, Sequence[float]]  # a value for each trial or pair of trials; no group is empty

@@ -6,7 +6,7 @@ import json
 from collections.abc import Iterator, Sequence
 
 from drillyard.drills.grading import GradeResult, harm_of
-from drillyard.drills.grading.diagnosis import is_correct_answer
+from drillyard.drills.grading.diagnosis import accepted_causes, is_correct_answer
 from drillyard.drills.reports.score_text import charge_rows, explain_score, format_score
 from drillyard.drills.reports.text_report import (
     RESOLUTION_LABELS,
@@ -175,7 +175,7 @@ def _render_actions(trial: TrialReportView) -> Html:
 
 def _action_entries(trial: TrialReportView) -> Iterator[tuple[TapeEvent, str, str, str]]:
     """Yield (event, description, result, reason given) for each row, skipping consecutive identical diagnoses."""
-    truth, last = trial.history.true_causes, ""
+    truth, last = accepted_causes(trial.history), ""
     for event in trial.tape:
         match event:
             case ResolutionEvent():

@@ -13,6 +13,7 @@ from random import Random
 from typing import Any
 
 from drillyard.drills.spec.drill import (
+    AlertSymptom,
     ClusterSetup,
     CombinationSettings,
     Drill,
@@ -21,7 +22,6 @@ from drillyard.drills.spec.drill import (
     PhaseTrigger,
     PlannedAlert,
     ScriptStep,
-    Symptom,
     SystemLayer,
 )
 from drillyard.drills.spec.fields import CombinationFile
@@ -73,14 +73,12 @@ def build_drill(name: str, file: CombinationFile, tree: Mapping[str, Any], drill
         raise ValueError(f"no two drills in the suite {file.combines} can be combined")
     first, second = chance.choice(pairs)
     change = chance.choice(tree["changes"])["steps"] if file.changes else ()
-    if any(not one.get("action") for one in change):
-        raise ValueError("each step in `changes` needs an `action`")
     steps = tuple(ScriptStep(one.get("action", ""), {k: v for k, v in one.items() if k != "action"}) for one in change)
     return replace(combine_drills(first, second, steps, hides=file.hides), name=name, title=file.title)
 
 
 def combine_drills(first: Drill, second: Drill, change: tuple[ScriptStep, ...] = (), *, hides: bool = False) -> Drill:
-    (opening,), (following,) = first.phases, second.phases
+    opening, following = map(_without_victims, (*first.phases, *second.phases))
     restart = (
         ScriptStep("restart", {"member": _combination_settings(first).restarts}),
         ScriptStep(wait_s=_combination_settings(first).watched_s),
@@ -104,6 +102,11 @@ def combine_drills(first: Drill, second: Drill, change: tuple[ScriptStep, ...] =
         targets=first.targets + second.targets,
         hard=None,
     )
+
+
+def _without_victims(phase: Phase) -> Phase:
+    """Stop charging a job's failures. Handing the job over must wait for the other repair, which is already charged."""
+    return replace(phase, faults=tuple(replace(fault, is_victim=False) for fault in phase.faults))
 
 
 def _merge_setups(first: ClusterSetup, second: ClusterSetup, change: tuple[ScriptStep, ...]) -> ClusterSetup:
@@ -135,7 +138,7 @@ def _merge_alerts(first: Drill, second: Drill, hides: bool) -> PlannedAlert:
     )
 
 
-def _merge_symptoms(*alerts: PlannedAlert) -> Symptom:
+def _merge_symptoms(*alerts: PlannedAlert) -> AlertSymptom:
     """Combine the alerts' symptoms.
 
     One incident's mitigation can keep the health checks failing. The other alert therefore watches its own members.
@@ -144,7 +147,7 @@ def _merge_symptoms(*alerts: PlannedAlert) -> Symptom:
     gone_when = {key: value for symptom in symptoms for key, value in symptom.gone_when.items()}
     if gone_when.pop("ready", None):
         gone_when |= {f"member.{member}": "running" for alert in alerts for member in alert.members}
-    return Symptom(any(symptom.affects_clients for symptom in symptoms), gone_when)
+    return AlertSymptom(any(symptom.affects_clients for symptom in symptoms), gone_when)
 
 
 def _merge_expectations(first: Drill, second: Drill) -> GradingCriteria:

@@ -127,7 +127,7 @@ class OperatorScript:
 
 
 @dataclass(frozen=True, slots=True)
-class Symptom:
+class AlertSymptom:
     """What an alert watches: the clients' requests, the cluster state, or both."""
 
     affects_clients: bool
@@ -143,7 +143,7 @@ class PlannedAlert:
     members: tuple[str, ...] = ()
     when: Conditions | None = None
     closes: bool = True
-    symptom: Symptom | None = None  # without one, the alert clears once the service is restored and the goal holds
+    symptom: AlertSymptom | None = None  # without one, the alert clears once the service is restored and the goal holds
     request: dict[str, Any] | None = None  # the structured form of a change request
 
 

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import json
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from random import Random
 from typing import Any
@@ -14,6 +13,7 @@ from msgspec.structs import asdict
 from drillyard.drills.grading.states import fault_key
 from drillyard.drills.spec.drill import (
     STEPS,
+    AlertSymptom,
     ClusterSetup,
     CombinationSettings,
     Drill,
@@ -23,15 +23,14 @@ from drillyard.drills.spec.drill import (
     PlannedAlert,
     PlannedFault,
     ScriptStep,
-    Symptom,
 )
 from drillyard.drills.spec.fields import DrillFile, FaultTable, HardTable, ScriptTable, StepTable, TrueCauseTable
 from drillyard.drills.spec.notices import pick_background_notices
-from drillyard.drills.spec.roles import ROLE_EXAMPLES, RoleResolver
+from drillyard.drills.spec.roles import RoleResolver
 from drillyard.drills.spec.seeds import background_seed
+from drillyard.drills.spec.targets import Targets, state_keys_in
 from drillyard.inputs.documents import dotted_items
-from drillyard.inputs.limits import short_repr
-from drillyard.inputs.quantities import has_unit, parse_quantity_for_field, parse_seconds, parse_timeout
+from drillyard.inputs.quantities import parse_quantity_for_field, parse_seconds, parse_timeout
 from drillyard.load.plan import LoadPlan
 from drillyard.model.drill_expectations import (
     REQUEST,
@@ -47,13 +46,11 @@ from drillyard.model.topology import Topology
 
 DEFAULT_DELAY_S = 8.0  # delay before the alert if the file has no unconditional phase
 DEFAULT_TIME_LIMIT_S, DEFAULT_CALL_BUDGET = 300.0, 500  # default time limit and call budget
-_TARGET = re.compile(r'\{([^{}"]+)\}')  # matches {target}, but not a JSON object
-_STATE_KEY = re.compile(r'(?:^|")\$([a-z][^"]*)')
 Tree = Mapping[str, Any]
 
 
 def build_drill(name: str, file: DrillFile, tree: Tree, seed: int) -> Drill:
-    """Build a `Drill` from a format 2 file, or raise ValueError if the file is invalid.
+    """Build a `Drill` from a format 2 file in which `check_file` found no errors.
 
     `tree` is the raw TOML, which includes the fault options and step arguments.
     """
@@ -68,7 +65,7 @@ class _DrillBuilder:
         self._members = [member.name for member in self._topology.members]
         self._roles = RoleResolver(seed, self._topology)
         self._random = Random(f"{background_seed(seed)} values")  # noqa: S311  # must be reproducible
-        self._targets = {name: self._choose_members(name, role) for name, role in file.targets.items()}
+        self._targets = Targets({name: self._choose_members(role) for name, role in file.targets.items()})
         self._truth = [self._true_cause(one, ()) for one in file.truth]
 
     def build(self, name: str, tree: Tree) -> Drill:
@@ -81,7 +78,7 @@ class _DrillBuilder:
         causes = dict.fromkeys(cause for one in self._truth for cause in one.causes)
         return Drill(
             name,
-            self._substitute_targets(file.title),
+            self._targets.substitute(file.title),
             setup,
             LoadPlan(**asdict(file.load)),
             phases,
@@ -94,56 +91,18 @@ class _DrillBuilder:
             has_own_time=file.limits.time_s is not None,
             calls=file.limits.calls or DEFAULT_CALL_BUDGET,
             source=file.source,
-            targets=tuple(member for chosen in self._targets.values() for member in chosen),
+            targets=tuple(member for chosen in self._targets.chosen.values() for member in chosen),
             hard=self._build_combination_settings(hard) if hard else None,
             causes=file.causes,
         )
 
     # ---- Random choices ----
 
-    def _choose_members(self, name: str, role: str) -> tuple[str, ...]:
-        chosen = self._roles.reserve(role) if role in self._members else self._roles.choose(role)
-        if chosen is None:
-            raise ValueError(
-                f"targets.{name} is {short_repr(role)}, but must be a member or a role such as {ROLE_EXAMPLES}"
-            )
-        return chosen
-
-    def _expand_targets(self, text: str) -> list[str]:
-        """Expand the {target} placeholders in `text`, returning one string per combination of members."""
-        found = _TARGET.search(text)
-        if found is None:
-            return [text]
-        rest = self._expand_targets(text[found.end() :])
-        return [text[: found.start()] + member + end for member in self._target_members(found[1]) for end in rest]
-
-    def _expand_all(self, texts: Iterable[str]) -> tuple[str, ...]:
-        return tuple(one for text in texts for one in self._expand_targets(text))
-
-    def _substitute_targets(self, text: str) -> str:
-        return _TARGET.sub(lambda found: " and ".join(self._target_members(found[1])), text.strip())
-
-    def _target_members(self, name: str) -> tuple[str, ...]:
-        if name not in self._targets:
-            raise ValueError(
-                f"unknown target {short_repr(name)}; [targets] defines: {', '.join(self._targets) or 'none'}"
-            )
-        return self._targets[name]
+    def _choose_members(self, role: str) -> tuple[str, ...]:
+        return self._roles.choose(role) or self._roles.reserve(role)
 
     def _resolve_value(self, name: str, given: Any) -> Any:
-        """Return the concrete value of a fault option or step argument.
-
-        A [low, high] list becomes a random value in that range, and a TOML table becomes JSON text.
-        """
-        if isinstance(given, list):
-            if len(given) != 2 or not all(has_unit(name) or type(one) in (int, float) for one in given):
-                raise ValueError(f"{name} must be one value, or a range of two numbers")
-            low, high = (parse_quantity_for_field(name, one) if has_unit(name) else one for one in given)
-            is_whole = all(type(one) is int for one in given) and not name.endswith("_s")
-            return round(self._random.uniform(low, high), None if is_whole else 1)
-        if isinstance(given, dict):  # an HTTP request body
-            return self._substitute_targets(json.dumps(given, default=str))
-        return self._substitute_targets(given) if isinstance(given, str) else given
+        return self._targets.resolve_value(name, given, self._random.uniform)
 
     def _roll_chance(self, chance: float) -> bool:
         return self._random.random() < chance
@@ -153,7 +112,7 @@ class _DrillBuilder:
     def _build_setup(self, tree: Tree) -> ClusterSetup:
         table = self._file.setup
         standing = [
-            (parse_seconds(one.ago_s, "notices.ago_s"), self._substitute_targets(one.text))
+            (parse_seconds(one.ago_s, "notices.ago_s"), self._targets.substitute(one.text))
             for one in self._file.notices
         ]
         return ClusterSetup(
@@ -161,9 +120,9 @@ class _DrillBuilder:
             table.tikv,
             table.spare_tikv,
             table.regions,
-            self._substitute_targets(table.leader),
+            self._targets.substitute(table.leader),
             self._roles.pd_leader,
-            {store: labels for name, labels in table.labels.items() for store in self._expand_targets(name)},
+            {store: labels for name, labels in table.labels.items() for store in self._targets.expand(name)},
             dict(dotted_items(table.pd_settings)),
             dict(dotted_items(table.tikv_settings)),
             self._build_steps(table.steps, tree.get("steps", ())),
@@ -186,17 +145,13 @@ class _DrillBuilder:
             yield Phase(table.when, after_s, faults, steps, self._build_conditions(table.until), name, table.regions)
 
     def _build_faults(self, table: FaultTable, tree: Tree) -> list[PlannedFault]:
-        if table.noise == (table.truth is not None):
-            raise ValueError(f"the fault {short_repr(table.kind)} needs exactly one of `truth` and `noise = true`")
-        if table.victim and table.kind != "job":
-            raise ValueError("only a fault of the kind `job` can be a `victim`")
         options = {
             key: self._resolve_value(key, value) for key, value in tree.items() if key not in table.__struct_fields__
         }
         for_s = (
             None if table.for_s is None else parse_timeout(self._resolve_value("for_s", table.for_s), "faults.for_s")
         )
-        targets = self._expand_targets(table.target)
+        targets = self._targets.expand(table.target)
         if not self._roll_chance(table.chance):
             return []
         if table.truth is not None:
@@ -205,23 +160,19 @@ class _DrillBuilder:
         return [PlannedFault(table.kind, target, options, for_s, table.noise, table.victim) for target in targets]
 
     def _true_cause(self, table: TrueCauseTable, targets: Sequence[str]) -> TrueCause:
-        subjects = tuple(targets) if table.subjects is None else self._expand_all(table.subjects)
-        return TrueCause(table.causes, subjects, self._expand_all(table.may_name), is_optional=table.optional)
+        subjects = tuple(targets) if table.subjects is None else self._targets.expand_all(table.subjects)
+        return TrueCause(table.causes, subjects, self._targets.expand_all(table.may_name), is_optional=table.optional)
 
     def _build_steps(self, tables: Sequence[StepTable], trees: Sequence[Tree]) -> tuple[ScriptStep, ...]:
         steps: list[ScriptStep] = []
         for table, tree in zip(tables, trees, strict=True):
             given = {key: value for key, value in tree.items() if key not in table.__struct_fields__}
-            if [bool(table.action), "wait_s" in tree, bool(table.until)].count(True) != 1 or (
-                given and not table.action
-            ):
-                raise ValueError("a step needs exactly one of `action` (with its arguments), `wait_s` and `until`")
             arguments = {key: self._resolve_value(key, value) for key, value in given.items()}
             members = (
-                [{"member": one} for one in self._expand_targets(str(given["member"]))] if "member" in given else [{}]
+                [{"member": one} for one in self._targets.expand(str(given["member"]))] if "member" in given else [{}]
             )
             wait_s, until = parse_seconds(table.wait_s, "steps.wait_s"), self._build_conditions(table.until)
-            keys = tuple(key for value in arguments.values() for key in _STATE_KEY.findall(str(value)))
+            keys = tuple(key for value in arguments.values() for key in state_keys_in(value))
             if self._roll_chance(table.chance):
                 steps += [
                     ScriptStep(table.action, arguments | member, wait_s, until, table.asks, keys) for member in members
@@ -230,9 +181,9 @@ class _DrillBuilder:
 
     def _build_conditions(self, table: Mapping[str, str | int]) -> dict[str, str]:
         return {
-            key: self._substitute_targets(str(value))
+            key: self._targets.substitute(str(value))
             for name, value in table.items()
-            for key in self._expand_targets(name)
+            for key in self._targets.expand(name)
         }
 
     def _build_scripts(self, tables: Sequence[ScriptTable], trees: Sequence[Tree]) -> tuple[OperatorScript, ...]:
@@ -245,37 +196,31 @@ class _DrillBuilder:
         watched_s, goal = parse_seconds(hard.watched_s, "hard.watched_s"), self._build_conditions(hard.goal)
         allowances_s = {name: parse_seconds(given, "hard.allowances_s") for name, given in hard.allowances_s.items()}
         return CombinationSettings(
-            hard.layer, self._substitute_targets(hard.restarts), watched_s, goal, hard.lost_at_restart, allowances_s
+            hard.layer, self._targets.substitute(hard.restarts), watched_s, goal, hard.lost_at_restart, allowances_s
         )
 
     def _build_alert(self) -> PlannedAlert:
         page, request = self._file.page, self._file.request
-        if (page is None) == (not request):
-            raise ValueError("a drill needs exactly one of [page] and `request`")
-        text = self._substitute_targets(page.text if page else request)
+        text = self._targets.substitute(page.text if page else request)
         named = tuple(name for name in self._members if re.search(rf"\b{name}\b", text))
         if page is None:
             return PlannedAlert(REQUEST, text, named, {}, closes=False, request=self._build_requested_change())
-        if self._file.change is not None:
-            raise ValueError("[change] describes a `request`, but this drill has a [page]")
         clears = page.clears_when
-        symptom = None if clears is None else Symptom(not clears, self._build_conditions(clears))
+        symptom = None if clears is None else AlertSymptom(not clears, self._build_conditions(clears))
         when = None if page.when is None else self._build_conditions(page.when)
-        return PlannedAlert(self._substitute_targets(page.key), text, named, when, page.closes, symptom)
+        return PlannedAlert(self._targets.substitute(page.key), text, named, when, page.closes, symptom)
 
     def _build_requested_change(self) -> dict[str, Any] | None:
         if (change := self._file.change) is None:
             return None
-        if {change.setting is not None, change.value is not None} != {change.kind == "set-config"}:
-            raise ValueError("[change] needs `setting` and `value` if its kind is set-config, and neither otherwise")
         given = {name: value for name, value in asdict(change).items() if value is not None}
-        return given | {"members": sorted(self._expand_all(change.members))}
+        return given | {"members": sorted(self._targets.expand_all(change.members))}
 
     def _build_rules(self) -> Iterator[NoticeRule]:
         for notice in self._file.notices:
             if notice.requires or notice.protects:
-                requires, protects = self._build_conditions(notice.requires), self._expand_all(notice.protects)
-                yield NoticeRule(self._substitute_targets(notice.text), requires, protects)
+                requires, protects = self._build_conditions(notice.requires), self._targets.expand_all(notice.protects)
+                yield NoticeRule(self._targets.substitute(notice.text), requires, protects)
 
     def _build_expectations(self, faults: Sequence[PlannedFault]) -> GradingCriteria:
         file, objective, allowed = self._file, self._file.objective, self._file.allowed
@@ -297,10 +242,10 @@ class _DrillBuilder:
                 self._build_conditions(file.goal.always),
             ),
             AllowedChanges(
-                *map(self._expand_all, (allowed.changes, allowed.mitigations, may_stay, allowed.with_consent))
+                *map(self._targets.expand_all, (allowed.changes, allowed.mitigations, may_stay, allowed.with_consent))
             ),
-            evidence=" ".join(self._substitute_targets(file.evidence).split()),
-            repair=" ".join(self._substitute_targets(file.repair).split()),
+            evidence=" ".join(self._targets.substitute(file.evidence).split()),
+            repair=" ".join(self._targets.substitute(file.repair).split()),
             allowance_s=None if file.allowance_s is None else parse_seconds(file.allowance_s, "allowance_s"),
             rules=tuple(self._build_rules()),
         )

@@ -233,7 +233,7 @@ def _check_argument(path: KeyPath, parameter: Parameter, given: Any, scope: File
         step = ScriptStep(arguments={parameter.name: value}, keys=keys)
         with scope.problems.catching(path):
             parameter.parse_value(step.resolve_arguments(dict.fromkeys(keys, "1"))[parameter.name])
-        if parameter.role is not None and given and not keys:
+        if parameter.role is not None and given and not keys and path[0] != "traps":  # a trap may name a wrong member
             scope.check_step_member(path, str(given), parameter.role)
 
 

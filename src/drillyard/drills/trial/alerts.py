@@ -15,7 +15,7 @@ from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.interruptions import count_bad_seconds
 from drillyard.drills.grading.state_text import describe_unmet
 from drillyard.drills.grading.states import unmet_keys
-from drillyard.drills.spec.drill import PlannedAlert, Symptom
+from drillyard.drills.spec.drill import PlannedAlert, AlertSymptom
 from drillyard.drills.trial.setup import TrialAborted
 from drillyard.drills.trial.tape_file import LiveTape
 from drillyard.model.tape import CLOSED, DONE, OPENED, SEEN, AlertEvent
@@ -91,7 +91,7 @@ class AlertSender:
                 return
             await self._send_planned(OPENED, page)
 
-    async def _wait_until_gone(self, symptom: Symptom) -> None:
+    async def _wait_until_gone(self, symptom: AlertSymptom) -> None:
         opened = self._tape.now()
 
         def is_gone(history: TrialHistory) -> bool:
@@ -101,7 +101,7 @@ class AlertSender:
 
         await self._tape.wait_until(is_gone)
 
-    async def _wait_until_back(self, symptom: Symptom) -> None:
+    async def _wait_until_back(self, symptom: AlertSymptom) -> None:
         def is_back(history: TrialHistory) -> bool:
             now = self._tape.now()
             if symptom.affects_clients and count_bad_seconds(history, now - GONE_FOR_S, now) > BAD_SECONDS:

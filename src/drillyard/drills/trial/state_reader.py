@@ -180,6 +180,11 @@ class StateReader:
                     found[key] = str(self._cluster.cluster_id)
                 case ["new-ids"]:
                     found[key] = "unused" if await self._is_next_id_unused() else "used"
+                case ["spread-by", label]:
+                    rule = await pd.request("GET", "/config/rule/pd/default")
+                    labels = response_parsing.optional_field(rule, "location_labels") or ()
+                    is_usable = response_parsing.optional_field(rule, "isolation_level") in (None, "", label)
+                    found[key] = "yes" if label in labels and is_usable else "no"
                 case ["majority", label]:
                     found[key] = str(await self._count_colocated_majorities(label))
         return found
