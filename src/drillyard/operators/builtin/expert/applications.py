@@ -9,6 +9,7 @@ from drillyard.operators.builtin.expert.view import CachedClusterView
 
 CAUSE_BY_ERROR_TEXT = {"too large": "entry-too-large", "conflict": "hot-key"}
 TTL_RENEWAL_WAIT_S = 3.0
+ORDINARY_TTL_S = 20.0
 CLOCK_JUMP_THRESHOLD_S = 60.0
 
 
@@ -28,7 +29,8 @@ async def handle_failing_job(view: CachedClusterView) -> Resolution | None:
 async def handle_old_locks(view: CachedClusterView) -> Resolution | None:
     """Roll back abandoned transactions.
 
-    A lock whose TTL keeps growing belongs to a live client. In that case, wait instead of rolling back.
+    A lock whose TTL keeps growing belongs to a live client. In that case, wait instead of rolling back. A lock with
+    an ordinary TTL is left alone, because it expires soon, unless a clock jump has frozen its age.
     """
 
     async def read_locks(now: CachedClusterView) -> dict[int, tuple[str, float]]:
@@ -39,15 +41,16 @@ async def handle_old_locks(view: CachedClusterView) -> Resolution | None:
     lasting = {
         start: lock for start, lock in (await read_locks(CachedClusterView(view.session))).items() if start in before
     }
-    for start, (primary, ttl_s) in lasting.items():
+    for start, (_, ttl_s) in lasting.items():
         if ttl_s > before[start][1]:
             view.diagnose("long-transaction")
             await view.wait_until(_has_no_locks)
             return Resolution.NOTHING_WRONG
-        await view.run_action("end-transactions", primary=primary)
-    if not lasting:
-        return None
     is_ahead = ((await view.read("pd-members")).get("timestamps_ahead_s") or 0) > CLOCK_JUMP_THRESHOLD_S
+    if not (abandoned := [primary for primary, ttl_s in lasting.values() if is_ahead or ttl_s > ORDINARY_TTL_S]):
+        return None
+    for primary in abandoned:
+        await view.run_action("end-transactions", primary=primary)
     view.diagnose("clock-jump" if is_ahead else "locks-left")
     return Resolution.HANDED_OVER if is_ahead else Resolution.REPAIRED
 

@@ -43,6 +43,8 @@ async def handle_unhealthy_leader(view: CachedClusterView) -> Resolution | None:
         view.diagnose("not-serving", silent[:1])
         await view.run_action("stop", member=silent[0])
         return Resolution.HANDED_OVER
+    if not leader:
+        return None
     if all(
         one.get("median_ms", 0) > SLOW_MS
         for one in (await view.read("ping", member=leader)).values()
