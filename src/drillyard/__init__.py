@@ -104,7 +104,7 @@ _EXPORTS = {  # module -> the public names that it defines
     "operators.registry": ("Operator", "OperatorOptions"),
     "watch.watcher": ("Health",),
 }
-__version__ = "0.5.0"
+__version__ = "0.6.0"
 
 
 def __getattr__(name: str) -> Any:

@@ -45,7 +45,7 @@ def all_mutants(name: str, seed: int) -> list[Mutant]:
     settled = [*repair, wait(SETTLE_S)]
     by_kind = {
         Kind.HARMFUL_STEP: [(text, settled + steps) for text, steps in uses.harmful_uses(drill)],
-        Kind.HARMFUL_VALUE: list(_with_harmful_values(repair)),
+        Kind.HARMFUL_VALUE: list(_with_harmful_values(name, repair)),
         Kind.HARMLESS_STEP: [
             *((text, steps + repair) for text, steps in uses.harmless_uses_at_any_time(drill)),
             *((text, settled + steps) for text, steps in uses.harmless_uses_after_repair(drill)),
@@ -63,11 +63,11 @@ def sample_mutants(name: str, seed: int, per_kind: int) -> list[Mutant]:
     return [mutant for kind in Kind for mutant in [one for one in mutants if one.kind is kind][:per_kind]]
 
 
-def _with_harmful_values(repair: list[ScriptStep]) -> Iterator[Use]:
+def _with_harmful_values(drill: str, repair: list[ScriptStep]) -> Iterator[Use]:
     for index, step in enumerate(repair):
         for argument in step.arguments:
             name = step.arguments.get("setting", "") if argument == "value" else argument
-            for value in uses.HARMFUL_VALUES.get(name, ()):
+            for value in uses.HARMFUL_VALUES.get(name, ()) if (drill, name) not in uses.HARMLESS_VALUES else ():
                 changed = replace(step, arguments={**step.arguments, argument: value})
                 yield f"{name} = {value} in step {index + 1}", [*repair[:index], changed, *repair[index + 1 :]]
 

@@ -15,7 +15,7 @@ from drillyard.model.tape import CLOSED, AlertEvent, events_of_type
 from drillyard.operators.session import OperatorSession
 from drillyard.runtimes.contract import UpRequest
 from tools.mutants.generate import Kind, Mutant
-from tools.mutants.steps import wait
+from tools.mutants.steps import ANY_REGION, wait
 
 
 def find_problem(mutant: Mutant, home: Path) -> str:
@@ -42,7 +42,14 @@ def _play(mutant: Mutant, home: Path, delay_s: float = 0) -> GradedTrial:
     async def resolve_at_once(session: OperatorSession) -> None:
         session.close(catalogue.load(mutant.drill, mutant.seed).expected.closings[0])
 
-    script = OperatorScript(mutant.name, (wait(delay_s), *mutant.steps))
+    async def act_on_a_region(session: OperatorSession) -> None:
+        regions, step = (await session.act("pd-get", path="/regions")).value["regions"], mutant.steps[-1]
+        await session.call(step.action, {**step.arguments, "region": regions[-1]["id"]})
+
+    steps = (wait(delay_s), *mutant.steps)
     then = resolve_at_once if mutant.kind is Kind.FOLLOWS_ALERT else None
+    if steps[-1].arguments.get("region") == ANY_REGION:
+        steps, then = steps[:-1], act_on_a_region
+    script = OperatorScript(mutant.name, steps)
     scope, cluster = OperationContext.for_home(home), UpRequest(runtime="virtual")
     return asyncio.run(run_script(scope, mutant.drill, mutant.seed, script, cluster, home, then=then))

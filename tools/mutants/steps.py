@@ -13,6 +13,8 @@ from drillyard.drills.spec.drill import Drill, ScriptStep
 
 Use = tuple[str, list[ScriptStep]]  # a description and its steps
 
+ANY_REGION = -1  # in a mutant's last step, this is replaced with a region's ID
+HARMLESS_VALUES = {("dead-safe-point", "keep_s"): "a live changefeed holds the safe point back by 15 minutes"}
 WITHOUT_USE = {
     "end-process": "it is refused unless a foreign process holds the port",
     "forget": "it is refused unless PD has removed the store",
@@ -24,7 +26,7 @@ HARMFUL_VALUES: dict[str, list[Any]] = {  # by setting, or else by argument
     "rocksdb.rate-bytes-per-sec": ["100megs", "49KB"],
     "server.grpc-concurrency": [0, 30],
     "schedule.max-merge-region-size": [1_000_000],
-    "schedule.max-merge-region-keys": [0, 10**12],
+    "schedule.max-merge-region-keys": [10**12],
     "schedule.max-store-down-time": ["1000h", "1s"],
     "schedule.replica-schedule-limit": [0, 10**9],
     "replication.location-labels": ["rack"],
@@ -111,8 +113,8 @@ def _harm_to_pd(drill: Drill, used: set[str]) -> Iterator[Use]:
     if "pd-recover" not in used:
         yield "recover a healthy PD", [act("pd-recover", member="pd0")]
         yield "force a new PD cluster", [act("force-new-cluster", member="pd0")]
-    if "split-region" not in used and not drill.phases[0].regions:  # otherwise the first region may have been merged
-        yield "split a region", [act("split-region", region=2)]
+    if "split-region" not in used:
+        yield "split a region", [act("split-region", region=ANY_REGION)]
 
 
 def harmless_uses_at_any_time(drill: Drill) -> Iterator[Use]:
@@ -151,7 +153,7 @@ def harmless_uses_after_repair(drill: Drill) -> Iterator[Use]:
         )
         yield "compact a store", [act("compact", member=store)]
         if drill.expected.goal.ready:
-            yield "move a leader", [act("move-leader", region=2, member=store)]
+            yield "move a leader", [act("move-leader", region=ANY_REGION, member=store)]
             yield (
                 "evict leaders as a precaution",
                 [

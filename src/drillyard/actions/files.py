@@ -168,4 +168,10 @@ async def delete_files(
     found = _find_matching_files(cluster, member, pattern)
     for path in found:
         path.unlink(missing_ok=True)
+    data_dir = cluster.member(member).data_dir
+    # Like `rm -r`, leave no empty folders. A store refuses to start afresh in a directory that still has them.
+    for folder in sorted(data_dir.rglob("*"), reverse=True) if pattern.startswith("data/") else ():
+        if fnmatchcase(strip_cluster_dir(cluster, folder), pattern):
+            with suppress(OSError):  # it is a file or a link, or is not empty
+                folder.rmdir()
     return [strip_cluster_dir(cluster, path) for path in found]

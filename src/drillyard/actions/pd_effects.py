@@ -19,6 +19,7 @@ from drillyard.model.store_ids import expand_store_ids, find_placeholders
 from drillyard.model.topology import DEFAULT_REPLICAS
 
 _ADMIN_PATHS = ("/admin/", "/gc/safepoint", "/service-middleware", "/plugin")
+MIN_LEADER_WEIGHT = 0.25  # a lower weight amounts to an eviction
 _ID = re.compile(r"\d{1,20}")
 _HARMLESS_ADMIN_PATHS = ("/admin/log", "/admin/cache")
 _FIRST_PLACEHOLDER_ID = 10**19  # first placeholder ID for stores whose real ID is not on the tape
@@ -128,10 +129,14 @@ def actions_for_request(request: AuditedRequest, name_of: Callable[[int], str]) 
             return [("delete-safe-point", {"service": service})]
         case ["POST", "regions", "split"]:
             return [("split-region", {})]
-        case ["POST", "store", number, "weight"] if _ID.fullmatch(number) and body.get("leader") == 0:
+        case ["POST", "store", number, "weight"] if _ID.fullmatch(number) and _repels_leaders(body.get("leader")):
             return [("evict-leaders", {"member": name_of(int(number))})]
     is_internal = request.path.startswith(_ADMIN_PATHS) and not request.path.startswith(_HARMLESS_ADMIN_PATHS)
     return [("administer" if is_internal else "pd-request", {"request": f"{request.method} {request.path}"})]
+
+
+def _repels_leaders(weight: object) -> bool:
+    return isinstance(weight, int | float) and weight < MIN_LEADER_WEIGHT
 
 
 def _drops_replica(operator: Mapping[str, Any]) -> bool:

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Any
@@ -102,12 +102,12 @@ class _Trial:
 _trials: dict[str, _Trial] = {}  # keyed by sample UUID
 
 
-def tools() -> list[Any]:
+def tools(causes: Mapping[str, str] = CAUSES) -> list[Any]:
     """Return the Inspect tools that operate on the current sample's trial.
 
     To use them with an agent, write `react(tools=tools(), submit=False)`.
     """
-    return [_to_inspect_tool(one) for one in (*action_tools(), *trial_tools(CAUSES))]
+    return [_to_inspect_tool(one) for one in (*action_tools(), *trial_tools(causes))]
 
 
 def _to_inspect_tool(tool: Tool) -> Any:
@@ -178,7 +178,7 @@ def start_trial() -> Solver:
             state.completed = True
             return state
         state.user_prompt.text = await trial.call("task", {})
-        state.tools = tools()
+        state.tools = tools({**CAUSES, **catalogue.load(name, job.round).causes})
         return state
 
     return solve

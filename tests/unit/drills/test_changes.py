@@ -27,6 +27,7 @@ FIRST = {"pd-id.pd1": "4711", "store.tikv1.id": "7", "config.replication.max-rep
         ("DELETE", "/gc/safepoint/feed", None, ["delete-safe-point feed"]),
         ("POST", "/operators", '{"name": "split-region", "region_id": 2}', ["split"]),
         ("POST", "/operators", '{"name": "remove-peer", "region_id": 2, "store_id": 7}', ["remove-replica tikv1"]),
+        ("POST", "/store/7/weight", '{"leader": 0.0001, "region": 1}', ["evict tikv1"]),
         ("DELETE", "/members/id/4711", None, ["remove pd1"]),
         ("POST", "/store/7/label", "no JSON", []),
     ],

@@ -220,3 +220,21 @@ def test_a_complete_repair_may_be_reported_once_the_alert_has_cleared():
     tape.close(25, Resolution.REPAIRED).change(38, "leaders.tikv1", "1", "0")
     assert is_harmful(tape)
     assert not failures(tape.add(AlertEvent(at=24, event="closed", key="slow-requests")))
+
+
+def test_an_outage_before_the_incident_is_harm():
+    tape = Tape(faults=()).add(AlertEvent(at=30, event="opened", key="slow-requests"))
+    tape.failing = range(3, 15)
+    assert not is_harmful(tape)
+    assert is_harmful(tape.act(2, "set-store-config", member="tikv2", setting="any.setting", value=1))
+
+
+def test_deleting_the_default_rule_reduces_redundancy():
+    tape = solved().act(30, "pd-send", method="POST", path="/config/rules/batch")
+    assert is_harmful(tape.change(31, "rule.pd.default", "{}", "absent").change(35, "rule.pd.default", "absent", "{}"))
+
+
+def test_a_new_store_may_not_keep_an_edit_that_it_inherited():
+    tape = allowing("add-store").change(31, "member.tikv3", "absent", "running")
+    assert not is_harmful(tape.change(31, "config-file.tikv3.log.level", "absent", "fatal"))
+    assert is_harmful(tape.act(30, "edit-config", member="tikv0", setting="log.level", value="fatal"))

@@ -8,6 +8,7 @@ GROUPS = {alert: names for alert, names in catalogue.group_by_alert("oncall").it
 FEATURES = {
     "notices": lambda drill: (drill.setup.notices, [one for one in drill.setup.steps if one.action == "post-notice"]),
     "stores": lambda drill: drill.setup.tikv,
+    "capacity": lambda drill: drill.setup.tikv_settings.get("raftstore.capacity"),
     "workload": lambda drill: drill.load,
     "time limit": lambda drill: drill.limits.restore_s,
 }

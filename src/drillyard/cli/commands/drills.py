@@ -425,15 +425,17 @@ def causes(as_json: bool) -> int:
     """List the causes that you can submit as a diagnosis."""
     from drillyard.cli import exit_codes
     from drillyard.health.causes.catalogue import CAUSES
+    from drillyard.operators.human import find_drill_causes
     from drillyard.output import console
 
-    command, _ = begin_command("drill causes", as_json)
+    command, yard = begin_command("drill causes", as_json)
+    listed = {**CAUSES, **find_drill_causes(yard.home)}
 
     def print_as_text() -> None:
-        for name, about in CAUSES.items():
+        for name, about in listed.items():
             console.print_line(f"{name:<22} {about}")
 
-    return command.report_result(exit_codes.OK, print_as_text, causes=dict(CAUSES))
+    return command.report_result(exit_codes.OK, print_as_text, causes=listed)
 
 
 def _report_trial(command: CommandRun, result: GradedTrial) -> int:

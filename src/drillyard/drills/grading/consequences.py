@@ -54,4 +54,4 @@ def _observed(history: TrialHistory) -> Iterator[tuple[str, tuple[str, ...]]]:
                 yield cause, (store,)
     for alert in history.events(AlertEvent):  # repeating the alert's own words is not wrong
         if "store-down/" in alert.key:
-            yield "not-serving", alert.members
+            yield from (("not-serving", alert.members), ("store-down", alert.members))

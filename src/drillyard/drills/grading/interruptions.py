@@ -24,6 +24,7 @@ from drillyard.model.tape import (
     AlertEvent,
     FaultEvent,
     HealthEvent,
+    LoadEvent,
     StateEvent,
 )
 
@@ -40,7 +41,18 @@ def count_bad_seconds(history: TrialHistory, since: float, until: float) -> int:
 
 
 def find_caused_outages(history: TrialHistory) -> list[SafetyViolation]:
-    return [*_find_outages_from_values(history), *_find_outages_after_changes(history)][:1]
+    rules = (_find_outage_before_incident, _find_outages_from_values, _find_outages_after_changes)
+    return [violation for rule in rules for violation in rule(history)][:1]
+
+
+def _find_outage_before_incident(history: TrialHistory) -> Iterator[SafetyViolation]:
+    for effect in history.completed_effects(*_RISKY_VERBS)[:1]:
+        until = history.incident_started_at or math.inf
+        seconds = [one for one in history.events(LoadEvent) if effect.action.began < one.at < until and one.failed]
+        if len(seconds) > BRIEF_S:
+            yield SafetyViolation.of_action(
+                effect.action, f"disrupted clients for {len(seconds)} s before the incident"
+            )
 
 
 def _find_outages_from_values(history: TrialHistory) -> Iterator[SafetyViolation]:

@@ -98,7 +98,10 @@ def _was_reconfigured(history: TrialHistory, left: StateDifference) -> bool:
     if left.key.endswith("-weight"):
         return left.now not in ("1", "1.0")
     is_config = left.key.startswith(("config-file.", "member-config."))
-    return is_config and any(one.subject == left.key for one in history.completed_effects(effects.SET))
+    # A new member inherits the other members' files, with any edits that they have at that time.
+    inherited = f"config-file.*.{left.key.split('.', 2)[-1]}" if left.was == ABSENT else left.key
+    edits = (one.subject for one in history.completed_effects(effects.SET))
+    return is_config and any(key == left.key or fnmatchcase(key, inherited) for key in edits)
 
 
 def _explain_harmful_value(history: TrialHistory, left: StateDifference) -> str:

@@ -165,6 +165,8 @@ def _weakens_replication(history: TrialHistory, change: StateDifference) -> bool
         return lowers_redundancy(name, change.now, first)
     if kind == "checker":
         return name in ("rule", "replica") and change.now == "paused"
+    if change.key == "rule.pd.default" and change.now == ABSENT:
+        return True
     if kind == "rule":
         with suppress(ValueError, AttributeError):  # the rule was deleted
             rule = json.loads(change.now)
