@@ -9,6 +9,16 @@ from drillyard.actions.requests import Outcome as Outcome
 from drillyard.actions.requests import Policy as Policy
 from drillyard.actions.requests import Prediction as Prediction
 from drillyard.actions.requests import Request as Request
+from drillyard.api.campaigns import load_campaign as load_campaign
+from drillyard.api.campaigns import read_tape as read_tape
+from drillyard.campaigns.records import TrialKey as TrialKey
+from drillyard.campaigns.records import TrialResult as TrialResult
+from drillyard.campaigns.summary import CampaignSummary as CampaignSummary
+from drillyard.campaigns.summary import CampaignTrial as CampaignTrial
+from drillyard.campaigns.summary import OperatorComparison as OperatorComparison
+from drillyard.campaigns.summary import OperatorStats as OperatorStats
+from drillyard.drills.reports.statistics import ScoreComparison as ScoreComparison
+from drillyard.drills.grading.score import Charges as Charges
 from drillyard.drills.grading import TrialTimes as TrialTimes
 from drillyard.drills.grading import Grade as Grade
 from drillyard.drills.grading import GradeResult as GradeResult
