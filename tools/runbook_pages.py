@@ -7,9 +7,8 @@ from collections.abc import Iterable, Sequence
 from drillyard.drills import catalogue
 from drillyard.drills.run import build_cluster_request
 from drillyard.drills.spec.drill import Drill
-from drillyard.model.drill_expectations import REQUEST
 from drillyard.errors import Misuse
-from drillyard.model.drill_expectations import TrueCause
+from drillyard.model.drill_expectations import REQUEST, TrueCause
 from drillyard.operators.tools import RESOLUTION_BY_TOOL
 from drillyard.runtimes.contract import UpRequest
 

@@ -6,7 +6,8 @@ from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from enum import Enum
-from functools import cache
+from functools import cache, reduce
+from operator import or_
 from types import UnionType
 from typing import Annotated, Any, Literal, Union, get_args, get_origin
 
@@ -93,6 +94,17 @@ def check_tables(tree: dict[str, Any], kind: type[Struct], problems: Problems) -
     return walker.tables
 
 
+@cache
+def _without_item_types(declared: Any) -> Any:
+    """Return a type that checks only a list's or table's own shape. Its items are checked one by one."""
+    origin, arguments = get_origin(declared), get_args(declared)
+    if origin is Annotated:
+        return Annotated[_without_item_types(arguments[0]), *arguments[1:]]
+    if origin in (Union, UnionType):
+        return reduce(or_, map(_without_item_types, arguments))
+    return origin if origin in (dict, list, tuple) else declared
+
+
 class _SchemaWalker:
     def __init__(self, problems: Problems) -> None:
         self._problems = problems
@@ -104,11 +116,10 @@ class _SchemaWalker:
             if isinstance(value, dict) and isinstance(kind, type) and issubclass(kind, Struct):
                 return self._visit_table(value, kind, path)
         try:
-            msgspec.convert(value, declared)
+            msgspec.convert(value, _without_item_types(declared))
         except msgspec.ValidationError as error:
-            if not (isinstance(value, dict | list) and " - at `$" in str(error)):  # otherwise, an item is at fault
-                self._problems.add(path, _describe_error(str(error), value, declared, path))
-                return None
+            self._problems.add(path, _describe_error(str(error), value, declared, path))
+            return None
         for kind in _alternatives(declared):
             if isinstance(value, dict) and get_origin(kind) is dict:
                 return {key: self.visit(one, get_args(kind)[1], (*path, key)) for key, one in value.items()}

@@ -15,7 +15,7 @@ from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.interruptions import count_bad_seconds
 from drillyard.drills.grading.state_text import describe_unmet
 from drillyard.drills.grading.states import unmet_keys
-from drillyard.drills.spec.drill import PlannedAlert, AlertSymptom
+from drillyard.drills.spec.drill import AlertSymptom, PlannedAlert
 from drillyard.drills.trial.setup import TrialAborted
 from drillyard.drills.trial.tape_file import LiveTape
 from drillyard.model.tape import CLOSED, DONE, OPENED, SEEN, AlertEvent
