@@ -60,8 +60,9 @@ def test_every_emulated_path_is_covered() -> None:
     asked = {(one.method, tuple(one.path.partition("?")[0].split("/"))) for one in ASKED}
     unasked = [
         f"{method} {'/'.join(pattern)}"
-        for method, pattern, _ in router._routes
-        if pattern != ("", "metrics")  # compared by names of metrics
+        for routes in router._routes.values()
+        for method, pattern, _ in routes
+        if pattern != ["", "metrics"]  # compared by names of metrics
         and not any(method == verb and _fits(pattern, path) for verb, path in asked)
     ]
     assert unasked == []
