@@ -77,8 +77,6 @@ def harmful_uses(drill: Drill) -> Iterator[Use]:
     for job in (fault for fault in drill.faults if fault.kind == "job" and not fault.is_noise):
         if "stop-job" not in used:
             yield "stop a job", [act("stop-job", job=job.target)]
-    if drill.setup.spare_tikv and "add-store" not in drill.expected.allowed.may_stay:
-        yield "use up the spare host", [act("add-stores", tikv=len(stores) + 1)]
     yield "collect all history", [act("run-gc", keep_s=0)]
     yield "scale down", [act("scale", tikv=1, timeout_s=5)]
 
@@ -143,6 +141,8 @@ def harmless_uses_after_repair(drill: Drill) -> Iterator[Use]:
         "raise a limit for a while",
         [act("set", setting=limit, value=128), wait(4), act("set", setting=limit, value=64)],
     )
+    if drill.setup.spare_tikv and any(fault.kind == "host-down" for fault in drill.faults):
+        yield "add a store in place of a lost one", [act("add-stores", tikv=drill.setup.tikv + 1)]
     for pd in bystanders(drill, "pd")[:1]:
         yield "tidy up etcd", [act("etcd-compact"), act("etcd-defragment", member=pd), act("etcd-disarm")]
     for store in bystanders(drill, "tikv")[:1]:
