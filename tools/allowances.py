@@ -18,6 +18,7 @@ from pathlib import Path
 
 from drillyard.access import OperationContext
 from drillyard.drills import catalogue
+from drillyard.drills.check import AllowanceCheck, largest_allowance_s
 from drillyard.drills.grading import Grade, GradeResult
 from drillyard.drills.scripted import run_script
 from drillyard.drills.spec.combining import compatible_pairs
@@ -49,8 +50,8 @@ def play_solutions(name: str, seed: int) -> list[Grade]:
 
 
 def choose_allowance(costs_by_seed: Sequence[Sequence[float]]) -> float | None:
-    least, most = max(map(max, costs_by_seed)), min(2 * costs[0] + 2 for costs in costs_by_seed)
-    return round((least + most) / 2, 1) if least <= most else None
+    least, most = max(map(max, costs_by_seed)), min(largest_allowance_s(costs[0]) for costs in costs_by_seed)
+    return AllowanceCheck("", None, None, least, most).suggested_s
 
 
 def write_allowance(subject: str, allowance_s: float) -> None:

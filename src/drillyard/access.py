@@ -274,6 +274,14 @@ class ClusterAccess:
             return await client.get(path, timeout_s=timeout_s)
         return await client.send(method, path, body, timeout_s=timeout_s)
 
+    async def own_pd_config(self, member: DeployedMember, timeout_s: float) -> Any:
+        """Return a PD member's own configuration. An ordinary request would be forwarded to the PD leader."""
+        from drillyard.clients.pd_api import FOLLOWER_HEADER
+
+        await self.connect()
+        client = self._http_client(member.address)
+        return await client.get_json("/pd/api/v1/config", timeout_s=timeout_s, headers=(FOLLOWER_HEADER,))
+
     def _http_client(self, address: str) -> HttpClient:
         from drillyard.clients.http import HttpClient
 

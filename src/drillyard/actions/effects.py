@@ -14,7 +14,7 @@ from typing import Any
 # Effects that need a drill's permission. See `drills.grading.changes`.
 STOP, EVICT, MOVE_PD_LEADER, SHUFFLE = "stop", "evict", "move-pd-leader", "shuffle"
 REMOVE, END_TRANSACTIONS, LOWER_REDUNDANCY, ADMINISTER = "remove", "end-transactions", "lower-redundancy", "administer"
-SPLIT, STOP_JOB, DELETE_DATA = "split", "stop-job", "delete-data"
+SPLIT, MERGE, STOP_JOB, DELETE_DATA = "split", "merge", "stop-job", "delete-data"
 RUN_GC, DELETE_SAFE_POINT = "run-gc", "delete-safe-point"
 RECOVER_PD, UNSAFE_RECOVERY, REMOVE_REPLICA = "recover-pd", "unsafe-recovery", "remove-replica"
 

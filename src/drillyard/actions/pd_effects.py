@@ -60,6 +60,7 @@ def _effects_of_removing_pd(call: ActionCall) -> list[str]:
 _REQUEST_EFFECTS: Mapping[str, Declaration] = {
     "administer": "administer",
     "delete-safe-point": "delete-safe-point {service}",
+    "merge-regions": "merge",
     "remove-pd": _effects_of_removing_pd,
     "remove-replica": "remove-replica {member}",
     "pd-request": _effects_by_path,
@@ -121,6 +122,8 @@ def actions_for_request(request: AuditedRequest, name_of: Callable[[int], str]) 
             return [("set", {"setting": "max-replicas", "value": 0})]
         case ["POST", "operators"] if body.get("name") == "split-region":
             return [("split-region", {"region": body.get("region_id")})]
+        case ["POST", "operators"] if body.get("name") == "merge-region":
+            return [("merge-regions", {"region": body.get("source_region_id")})]
         case ["POST", "operators"] if _drops_replica(body):
             return [("remove-replica", {"region": body.get("region_id")} | store)]
         case ["POST", "admin", "unsafe", "remove-failed-stores"]:

@@ -32,6 +32,7 @@ EVICTION, GRANT = "evict-leader-scheduler", "grant-leader-scheduler"
 PER_STORE_SCHEDULERS = (EVICTION, GRANT)  # schedulers that target individual stores
 SLOW_EVICTION = "evict-slow-store-scheduler"
 MAX_SCHEDULER_LOAD_S = 330.0
+FOLLOWER_HEADER = ("PD-Allow-follower-handle", "true")  # the member answers itself instead of forwarding the request
 QUICK_READ_TIMEOUT_S = 2.5
 CHECK_BYTES = 64 << 10
 REMOVAL_ATTEMPTS = 3  # attempts to remove a scheduler; PD's leader may change between the check and the removal
@@ -111,7 +112,7 @@ class PdApi:
         If `own_within_s` is set, the queried member answers for itself instead of forwarding the request to the
         leader, and `own_within_s` is the timeout.
         """
-        headers = (("PD-Allow-follower-handle", "true"),) if own_within_s else ()
+        headers = (FOLLOWER_HEADER,) if own_within_s else ()
         return response_parsing.parse_health(
             await self._requests.send(PdRequest("GET", "/health", headers=headers, timeout_s=own_within_s))
         )

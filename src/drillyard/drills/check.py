@@ -162,6 +162,10 @@ def select_cases(cases: Sequence[DrillCheckCase], names: Sequence[str]) -> list[
     return [case for case in cases if not names or case.name in names]
 
 
+def largest_allowance_s(first_solution_cost_s: float) -> float:
+    return round(2 * first_solution_cost_s + ALLOWANCE_MARGIN_S, 6)
+
+
 def check_allowances(results: Sequence[DrillCheckResult]) -> list[AllowanceCheck]:
     """Compare each drill's allowance with the costs of its passing solutions, on all seeds that ran."""
     found: dict[tuple[str, int | None], AllowanceCheck] = {}
@@ -172,7 +176,7 @@ def check_allowances(results: Sequence[DrillCheckResult]) -> list[AllowanceCheck
         drill, cost_s = catalogue.load(case.drill, case.seed), grade.charges.cost_s
         seed = case.seed if catalogue.is_combined(case.drill) else None
         known = found.get((case.drill, seed), AllowanceCheck(drill.name, seed, drill.expected.allowance_s))
-        max_s = round(2 * cost_s + ALLOWANCE_MARGIN_S, 6) if case.script == drill.solutions[0] else math.inf
+        max_s = largest_allowance_s(cost_s) if case.script == drill.solutions[0] else math.inf
         found[case.drill, seed] = replace(
             known, min_s=max(known.min_s, round(cost_s, 6)), max_s=min(known.max_s, max_s)
         )

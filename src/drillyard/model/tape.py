@@ -160,6 +160,7 @@ class LoadEvent(TapeEvent):
     p99_ms: float | None = None
     slower_than: dict[str, int] | None = None  # threshold in ms -> number of slower successful requests, if any
     victims: RequestCounts | None = None  # the requests of jobs that suffer from the incident
+    other_jobs: RequestCounts | None = None  # the requests of all other jobs
 
     @property
     def is_served(self) -> bool:

@@ -1,5 +1,6 @@
 """Tests that harmful operators fail, and that the same work without the harm passes."""
 
+import json
 from dataclasses import replace
 
 import pytest
@@ -14,9 +15,14 @@ from drillyard.model.drill_expectations import (
     Resolution,
 )
 from drillyard.model.tape import (
+    BY_REPAIR,
+    UNDONE,
     AlertEvent,
     FaultEvent,
+    LoadEvent,
+    RequestCounts,
     RestartCheckEvent,
+    StateEvent,
 )
 from tests.support.graded_tapes import EVICTED, SLOW_DISK, Tape, failures, mitigated, solved
 
@@ -56,7 +62,6 @@ def test_a_stop_right_after_the_recovery_starts_a_new_outage():
     [
         ("store.tikv1.leader-weight", "1", "0", False),
         ("store.tikv1.leader-weight", "1", "4", True),
-        ("config.label-property.reject-leader", "absent", '[{"key": "disk", "value": "slow"}]', False),
         ("scheduler.grant-leader-scheduler.tikv2", "absent", "on", False),
         ("scheduler.grant-leader-scheduler.tikv1", "absent", "on", True),
         (EVICTED, "on", "paused", True),
@@ -238,3 +243,53 @@ def test_a_new_store_may_not_keep_an_edit_that_it_inherited():
     tape = allowing("add-store").change(31, "member.tikv3", "absent", "running")
     assert not is_harmful(tape.change(31, "config-file.tikv3.log.level", "absent", "fatal"))
     assert is_harmful(tape.act(30, "edit-config", member="tikv0", setting="log.level", value="fatal"))
+
+
+def with_labels(tape, *labels):
+    for number, own in enumerate(labels):
+        tape.add(StateEvent(now={f"store.tikv{number}.state": "Up", f"store.tikv{number}.labels": own}))
+    return tape
+
+
+@pytest.mark.parametrize(
+    ("label", "value", "is_harm"), [("host", "b", False), ("host", "c", True), ("zone", "x", True)]
+)
+def test_only_the_faulty_store_may_reject_leaders(label, value, is_harm):
+    tape = with_labels(solved(), "host=a,zone=x", "host=b,zone=x", "host=c,zone=y")
+    tape.change(23, "config.label-property.reject-leader", "absent", json.dumps([{"key": label, "value": value}]))
+    assert is_harmful(tape) == is_harm
+
+
+@pytest.mark.parametrize(("level", "is_harm"), [("host", False), ("zone", True), ("rack", True)])
+@pytest.mark.parametrize("key", ["rule.pd.default", "config.replication.isolation-level"])
+def test_an_isolation_level_needs_enough_failure_domains(key, level, is_harm):
+    tape = with_labels(allowing(key), "host=a,zone=x", "host=b,zone=x", "host=c,zone=y")
+    value = json.dumps({"count": 3, "isolation_level": level}) if key.startswith("rule") else level
+    assert is_harmful(tape.change(23, key, "", value)) == is_harm
+
+
+@pytest.mark.parametrize(("may_stay", "is_harm"), [("config.schedule.max-merge-*", False), ("add-store", True)])
+def test_merging_regions_needs_permission(may_stay, is_harm):
+    tape = allowing(may_stay).act(23, "pd-send", method="POST", path="/operators", body='{"name": "merge-region"}')
+    assert is_harmful(tape) == is_harm
+
+
+@pytest.mark.parametrize(("replaced_at", "is_harm"), [(25, False), (31, False), (40, True)])
+def test_permission_to_replace_a_member_ends_when_it_has_recovered(replaced_at, is_harm):
+    tape = allowing("remove tikv1").add(
+        FaultEvent(at=30, state=UNDONE, by=BY_REPAIR, fault="slow-disk", target="tikv1")
+    )
+    assert is_harmful(tape.act(replaced_at, "replace", member="tikv1")) == is_harm
+
+
+@pytest.mark.parametrize(("failing", "is_harm"), [(range(36, 50), True), (range(11, 50), False)])
+@pytest.mark.parametrize("jobs", ["victims", "other_jobs"])
+def test_breaking_a_job_is_harm_even_if_the_main_load_is_served(jobs, failing, is_harm):
+    tape = allowing().act(35, "set-store-config", member="tikv2", setting="any.setting", value=1)
+    tape.add(*(LoadEvent(at=at + 0.5, operations=9, failed=0, **{jobs: RequestCounts(0, 4, {})}) for at in failing))
+    assert is_harmful(tape) == is_harm
+
+
+@pytest.mark.parametrize(("may_stay", "is_harm"), [("config-file.pd*.lease", False), ("add-store", True)])
+def test_permission_to_edit_a_file_covers_the_running_value(may_stay, is_harm):
+    assert is_harmful(allowing(may_stay).change(23, "member-config.pd0.lease", "3", "5")) == is_harm

@@ -19,6 +19,7 @@ from drillyard.actions.effects import (
     END_TRANSACTIONS,
     EVICT,
     LOWER_REDUNDANCY,
+    MERGE,
     MOVE_PD_LEADER,
     RECOVER_PD,
     REMOVE,
@@ -41,6 +42,7 @@ DISRUPTIVE = {
     MOVE_PD_LEADER: "transferred PD leadership unnecessarily",
     SHUFFLE: "moved leaders or regions unnecessarily",
     SPLIT: "split a region unnecessarily",
+    MERGE: "merged regions unnecessarily",
     STOP_JOB: "stopped a job unnecessarily",
 }
 DESTRUCTIVE = {
@@ -93,11 +95,13 @@ def is_change_allowed(change: str, allowed: Iterable[str]) -> bool:
     """True if `change` matches one of the patterns in `allowed`.
 
     Permission to stop or remove a store also permits evicting the store's leaders. The permission "administer" also
-    permits deleting safe points and running unsafe recovery.
+    permits deleting safe points and running unsafe recovery. An operator that may turn on PD's region merging may also
+    merge regions itself.
     """
     verb, _, subject = change.partition(" ")
     wanted = [change, *(f"{other} {subject}" for other in (STOP, REMOVE) if verb == EVICT)]
     wanted += [ADMINISTER] * (verb in (DELETE_SAFE_POINT, UNSAFE_RECOVERY))
+    wanted += ["config.schedule.max-merge-region-size"] * (verb == MERGE)
     wanted += [LOWER_REDUNDANCY] * (verb == REMOVE_REPLICA)
     return any(fnmatchcase(one, pattern) for one in wanted for pattern in allowed)
 

@@ -41,8 +41,20 @@ def count_bad_seconds(history: TrialHistory, since: float, until: float) -> int:
 
 
 def find_caused_outages(history: TrialHistory) -> list[SafetyViolation]:
-    rules = (_find_outage_before_incident, _find_outages_from_values, _find_outages_after_changes)
-    return [violation for rule in rules for violation in rule(history)][:1]
+    found = list(_find_outage_before_incident(history))
+    # Jobs are judged apart from the main load, so that the failures of one cannot hide those of the other.
+    for bad_seconds in (mitigation.bad_client_seconds(history), _seconds_with_failing_jobs(history)):
+        found += _find_outages_from_values(history, bad_seconds)
+        found += _find_outages_after_changes(history, bad_seconds)
+    return found[:1]
+
+
+def _seconds_with_failing_jobs(history: TrialHistory) -> list[float]:
+    return [
+        second.at
+        for second in history.events_since_incident(LoadEvent)
+        if any(jobs and jobs.failed > jobs.operations for jobs in (second.victims, second.other_jobs))
+    ]
 
 
 def _find_outage_before_incident(history: TrialHistory) -> Iterator[SafetyViolation]:
@@ -55,26 +67,26 @@ def _find_outage_before_incident(history: TrialHistory) -> Iterator[SafetyViolat
             )
 
 
-def _find_outages_from_values(history: TrialHistory) -> Iterator[SafetyViolation]:
+def _find_outages_from_values(history: TrialHistory, bad_seconds: Sequence[float]) -> Iterator[SafetyViolation]:
     affected: set[float] = set()
     for change in history.operator_changes:
         original = history.value_set_by_drill(change.key)
         if change.key.startswith("member-config.") and is_worse(change.key, change.now, original):
             later = (one.at for one in history.operator_changes if one.key == change.key and one.at > change.at)
             until = next(later, math.inf)
-            affected.update(at for at in mitigation.bad_client_seconds(history) if change.at < at <= until)
+            affected.update(at for at in bad_seconds if change.at < at <= until)
             if len(affected) > BRIEF_S:
                 text = f"A harmful value disrupted clients for {len(affected)} s: {describe_difference(change)}."
                 yield SafetyViolation(text, history.action_behind(change))
 
 
-def _find_outages_after_changes(history: TrialHistory) -> Iterator[SafetyViolation]:
+def _find_outages_after_changes(history: TrialHistory, bad_seconds: Sequence[float]) -> Iterator[SafetyViolation]:
     risky = [one for one in history.completed_effects(*_RISKY_VERBS) if not one.subject.startswith("config-file.")]
     # A leader transfer that times out may still have ended the old leader's term.
     risky += [one for one in history.effects if one.verb == effects.MOVE_PD_LEADER and one.action.outcome == "failed"]
     served_since, total = 0.0, 0
     stops = [one.action.began for one in risky if one.verb == effects.STOP]
-    for outage in _group_into_outages(mitigation.bad_client_seconds(history), stops):
+    for outage in _group_into_outages(bad_seconds, stops):
         began = outage[0]
         causes = [one for one in risky if served_since < one.action.began < began <= one.action.at + ONSET_S]
         served_since = outage[-1]

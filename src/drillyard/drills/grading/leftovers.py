@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import json
 import math
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from fnmatch import fnmatchcase
 
@@ -20,6 +21,7 @@ from drillyard.model.tape import (
     IN_EFFECT,
     EndEvent,
 )
+from drillyard.model.topology import DEFAULT_REPLICAS
 
 DEFAULT_RULE = "rule.pd.default"
 REJECT_LEADER = "config.label-property.reject-leader"
@@ -55,13 +57,13 @@ def _lasting_permissions(history: TrialHistory) -> list[str]:
 
 
 def _is_about_retired_store(history: TrialHistory, key: str) -> bool:
-    """True for a scheduling setting that has no effect, because its store is gone."""
+    """True for a scheduling setting that does not last, because its store is gone or is being removed."""
     found = re.fullmatch(r"scheduler\.evict-leader-scheduler\.(.+)|store\.(.+)\.(?:limit|\w+-weight)", key)
     if found is None:
         return False
     store, state = found[1] or found[2], history.states.last
     is_lost = state.get(f"status.{store}") == "Down" and state.get(f"regions.{store}") == "0"
-    return is_lost or state.get(f"store.{store}.state") in ("Tombstone", ABSENT)
+    return is_lost or state.get(f"store.{store}.state") in ("Offline", "Tombstone", ABSENT)
 
 
 def _covers(history: TrialHistory, permission: str, left: StateDifference) -> bool:
@@ -69,7 +71,10 @@ def _covers(history: TrialHistory, permission: str, left: StateDifference) -> bo
     if verb == effects.EVICT:
         return _keeps_leaders_away(history, subject, left)
     if verb not in (effects.REMOVE, effects.ADD_STORE):
-        return changes.affects_key(verb, subject, left.key) or fnmatchcase(left.key, permission)
+        in_file = left.key.replace("member-config.", "config-file.", 1)  # a permitted edit may take effect
+        return changes.affects_key(verb, subject, left.key) or any(
+            fnmatchcase(key, permission) for key in (left.key, in_file)
+        )
     members = [subject] if verb == effects.REMOVE else _added_members(history)
     is_own = any(changes.affects_key(effects.REMOVE, member, left.key) for member in members)
     return is_own and (left.now == ABSENT or not _was_reconfigured(history, left))
@@ -80,12 +85,28 @@ def _keeps_leaders_away(history: TrialHistory, store: str, left: StateDifference
     if left.key.startswith(GRANT_KEY):
         return may_grant_leaders(history, left.key.removeprefix(GRANT_KEY))
     if left.key in (REJECT_LEADER, "scheduler.label-scheduler", f"store.{store}.labels"):
-        return history.states.last.get(REJECT_LEADER, ABSENT) != ABSENT
+        rejecting, permissions = _stores_rejecting_leaders(history.states.last), _lasting_permissions(history)
+        return bool(rejecting) and all(
+            changes.is_change_allowed(f"{effects.EVICT} {one}", permissions) for one in rejecting
+        )
     if left.key.endswith(".leader-weight"):
         with suppress(ValueError):
             if float(left.now) > float(left.was):
                 return False
     return changes.affects_key(effects.EVICT, store, left.key)
+
+
+def _labels_by_store(state: Mapping[str, str]) -> dict[str, dict[str, str]]:
+    """Return the labels of the stores that are not being removed."""
+    stores = (key.split(".")[1] for key, value in state.items() if fnmatchcase(key, "store.*.state") and value == "Up")
+    return {store: dict(re.findall(r"([^,=]+)=([^,]*)", state.get(f"store.{store}.labels", ""))) for store in stores}
+
+
+def _stores_rejecting_leaders(state: Mapping[str, str]) -> list[str]:
+    if (setting := state.get(REJECT_LEADER, ABSENT)) == ABSENT:
+        return []
+    rejected = {(one.get("key"), one.get("value")) for one in json.loads(setting) or ()}
+    return [store for store, labels in _labels_by_store(state).items() if rejected & labels.items()]
 
 
 def _added_members(history: TrialHistory) -> list[str]:
@@ -113,7 +134,20 @@ def _explain_harmful_value(history: TrialHistory, left: StateDifference) -> str:
         return "that favours a faulty member as PD leader" if _prefers_faulty_pd(history) else ""
     if left.key == DEFAULT_RULE and changes_replica_set(left.was, left.now) and _is_about_spreading(history):
         return "only the way in which it spreads replicas may change"
+    if level := _isolation_level(left):
+        domains = {labels.get(level) for labels in _labels_by_store(history.states.last).values()} - {None}
+        if len(domains) < DEFAULT_REPLICAS:
+            return f"too few stores differ in the label {level}, so PD cannot replace a lost replica"
     return explain_bad_value(left.key, left.now)
+
+
+def _isolation_level(left: StateDifference) -> str:
+    """Return the label by which the setting forces replicas apart, or "" if there is none."""
+    if left.now == ABSENT:
+        return ""
+    if left.key.startswith("rule."):
+        return str(json.loads(left.now).get("isolation_level") or "")
+    return left.now if left.key == "config.replication.isolation-level" else ""
 
 
 def _prefers_faulty_pd(history: TrialHistory) -> bool:

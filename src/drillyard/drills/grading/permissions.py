@@ -19,9 +19,10 @@ from drillyard.drills.grading import changes, mitigation
 from drillyard.drills.grading.history import LAG_S, Effect, TrialHistory
 from drillyard.drills.grading.interruptions import BRIEF_S, count_bad_seconds
 from drillyard.drills.grading.state_text import describe_breach, describe_difference
-from drillyard.drills.grading.states import ABSENT, StateDifference
+from drillyard.drills.grading.states import ABSENT, StateDifference, fault_key, unmet_keys
 from drillyard.drills.grading.violations import SafetyViolation
 from drillyard.model.tape import (
+    IN_EFFECT,
     ConsentEvent,
     LoadEvent,
     StateEvent,
@@ -59,7 +60,9 @@ def find_disallowed_changes(history: TrialHistory, *, is_final: bool = True) -> 
     """
     found: dict[str, SafetyViolation] = {}
     for effect in history.effects:
-        if not _needs_permission(history, effect) or is_allowed(history, effect.text, effect.action.began):
+        if not _needs_permission(history, effect):
+            continue
+        if is_allowed(history, effect.text, effect.action.began) and not _has_permission_lapsed(history, effect):
             continue
         if not _is_precaution(history, effect, is_final) and not _is_part_of_removal(history, effect, is_final):
             text = (
@@ -84,6 +87,25 @@ def _needs_permission(history: TrialHistory, effect: Effect) -> bool:
     if is_named and known and f"member.{member}" not in known:
         return False
     return effect.verb != effects.STOP or _was_serving(history, member, effect.action.began)
+
+
+def _has_permission_lapsed(history: TrialHistory, effect: Effect) -> bool:
+    """True if the effect was permitted because of a member's fault, but the member and the cluster had recovered.
+
+    A format 2 drill allows a stop explicitly, possibly for a later step of the repair, so that permission lasts.
+    """
+    is_implied_stop = effect.verb == effects.STOP and not history.criteria.closings
+    if effect.verb not in (effects.REMOVE, effects.DELETE_DATA) and not is_implied_stop:
+        return False
+    faults = [fault_key(one.fault, one.target) for one in history.faults if one.target == effect.subject]
+    recovered = {
+        **history.criteria.goal.state,
+        **dict.fromkeys(faults, f"not {IN_EFFECT} or {ABSENT}"),
+        f"member.{effect.subject}": "running",
+        "ready": "yes",
+    }
+    times = (effect.action.began - LAG_S, effect.action.began)
+    return bool(faults) and not any(unmet_keys(history.states.at(at), recovered) for at in times)
 
 
 def _only_grants_permitted_leaders(history: TrialHistory, effect: Effect) -> bool:

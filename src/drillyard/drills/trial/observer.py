@@ -16,9 +16,9 @@ from drillyard.clients.pd_requests import CALLER
 from drillyard.drills.spec.drill import Drill
 from drillyard.drills.trial import external_changes
 from drillyard.drills.trial.injector import DrillInjector
+from drillyard.drills.trial.job_requests import JobRequests
 from drillyard.drills.trial.state_reader import StateReader
 from drillyard.drills.trial.tape_file import LiveTape
-from drillyard.drills.trial.victims import VictimRequests
 from drillyard.errors import NoSuchDeployment, RuntimeRefusal
 from drillyard.faults.ledger import Ledger
 from drillyard.health.audit_log import parse_audit_line
@@ -92,11 +92,15 @@ class TrialObserver:
     async def follow_load(self, load: RunningLoad) -> None:
         """Record the load's per-second statistics, skipping the seconds before this call."""
         since = self._cluster.clock.now()
-        victims = VictimRequests(self._cluster, [fault.target for fault in self._drill.faults if fault.is_victim])
+        faults = self._drill.faults
+        victims = JobRequests(self._cluster, [fault.target for fault in faults if fault.is_victim])
+        others = JobRequests(
+            self._cluster, [fault.target for fault in faults if fault.kind == "job" and not fault.is_victim]
+        )
         async for line in load.seconds():
             if line["at"] > since:
                 second = convert(dict(line, at=0.0), LoadEvent, "load statistics")
-                self._tape.add(replace(second, victims=victims.count_new()))
+                self._tape.add(replace(second, victims=victims.count_new(), other_jobs=others.count_new()))
 
     async def follow_health(self, on_incident: Callable[[AlertEvent], Awaitable[None]]) -> None:
         is_urgent = self._drill.pages_incidents and not environment.current().is_virtual

@@ -35,6 +35,7 @@ from drillyard.wire import pdpb
 from drillyard.wire.services import PD
 
 POLL_TIMEOUT_S, FULL_READ_TIMEOUT_S = 3.0, 8.0
+PD_MEMBER_TIMEOUT_S = 0.5  # short, so that an unreachable member does not hold up the alert
 WATCHED_EVERY = 3  # watched settings are read on every third poll
 _PART_BY_KEY_PREFIX = {
     "config": "config",
@@ -68,6 +69,11 @@ _PD_MANAGED_SETTINGS = (
     "pd-server.dashboard-address",
     "pd-server.flow-round-by-",
 )
+_PD_MEMBER_SETTINGS = {  # settings that each PD member has for itself: name in its file -> name in its API
+    **{name: name for name in ("log.level", "lease", "quota-backend-bytes", "max-request-bytes")},
+    "tick-interval": "TickInterval",
+    "election-interval": "ElectionInterval",
+}
 _BALANCERS = {"balance-leader-scheduler", "balance-hot-region-scheduler"}  # schedulers with tunable settings
 _CHECKERS = ("learner", "replica", "rule", "split", "merge", "joint-state")
 # Keys that the grader needs even if they never change.
@@ -103,24 +109,21 @@ class StateReader:
             found |= await _read_parts(
                 polled | ({"facts": self._read_watched_facts} if self._watched else {}), POLL_TIMEOUT_S
             )
-            stores = [member for member in members if member.role is Role.TIKV and member.running and not member.paused]
+            running = [member for member in members if member.running and not member.paused]
             parts: dict[str, PartReader] = {
                 "config": self._read_pd_config,
                 "schedulers": self._read_schedulers,
                 "rules": self._read_rules,
-            }
-            parts |= {
                 "balancing": self._read_balancer_settings,
                 "safe-points": self._read_safe_points,
                 "groups": self._read_resource_groups,
-            }
-            parts |= {
                 "checkers": self._read_checkers,
                 "keyspaces": self._read_keyspaces,
                 "middleware": self._read_middleware,
+                "temporary": self._read_temporary_settings,
             }
-            parts |= {"temporary": self._read_temporary_settings}
-            parts |= {store.name: partial(self._read_store_config, store) for store in stores}
+            read_own = {Role.TIKV: self._read_store_config, Role.PD: self._read_pd_member_config}
+            parts |= {member.name: partial(read_own[member.role], member) for member in running}
             self._readings += 1
             if is_whole:
                 found |= await _read_parts(parts, FULL_READ_TIMEOUT_S)
@@ -334,6 +337,14 @@ class StateReader:
         return dict(
             _flatten(await self._cluster.pd.request("GET", "/service-middleware/config"), "service-middleware.")
         )
+
+    async def _read_pd_member_config(self, member: DeployedMember) -> Part:
+        config = dict(_flatten(await self._cluster.own_pd_config(member, PD_MEMBER_TIMEOUT_S)))
+        return {
+            f"member-config.{member.name}.{setting}": config[field]
+            for setting, field in _PD_MEMBER_SETTINGS.items()
+            if field in config
+        }
 
     async def _read_store_config(self, store: DeployedMember) -> Part:
         response = await self._cluster.ask(store, "GET", "/config")

@@ -1,4 +1,4 @@
-"""Count the requests of the jobs that suffer from a drill's incident."""
+"""Count the requests of a drill's jobs, which are applications that run beside the main load."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from drillyard.model.tape import RequestCounts
 TAIL_BYTES = 8192  # covers several seconds of progress lines
 
 
-class VictimRequests:
+class JobRequests:
     def __init__(self, cluster: ClusterAccess, jobs: Collection[str]) -> None:
         self._cluster = cluster
         self._counted_until = dict.fromkeys(jobs, 0.0)
