@@ -48,6 +48,8 @@ def load_campaign(
     `operators` selects operators by label. Raises `Misuse` if a folder is invalid or the results are incompatible.
     """
     paths = [folders] if isinstance(folders, str | os.PathLike) else folders
+    if not paths:
+        raise Misuse("the list of campaign folders is empty", "pass at least one output folder")
     return summarise([Path(path) for path in paths], [operators] if isinstance(operators, str) else operators)
 
 

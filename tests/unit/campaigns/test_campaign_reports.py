@@ -15,6 +15,7 @@ from drillyard.campaigns.records import TokenUsage
 from drillyard.campaigns.usage import parse_usage
 from drillyard.cli import main
 from drillyard.drills.reports.statistics import GroupKey, summarise_grades, wilson
+from drillyard.errors import Misuse
 from tests.support.schema_check import problems
 from tests.support.trial_tapes import tape
 
@@ -130,6 +131,19 @@ def test_an_inconclusive_score_says_who_is_ahead(report, tmp_path):
     out = report(run(tmp_path / "out", plan_of(("old", "new")), old_is_slow))
     assert re.search(r"new is ahead of old by 0.250 .* about \d+ more trials per operator", out)
     assert "a and b are level" in report(run(tmp_path / "level", plan_of("ab"), old_is_slow))
+
+
+def test_one_win_each_does_not_discourage_more_trials(report, tmp_path):
+    def take_turns(job):
+        return files_of(job, job.operator.label == "ab"[job.round % 2])
+
+    out = report(run(tmp_path / "out", plan_of("ab", drills=1, trials=2), take_turns))
+    assert "a and b are level so far (95 % interval -1.000 to +1.000).\n" in out
+
+
+def test_loading_no_folders_is_an_error():
+    with pytest.raises(Misuse, match="is empty"):
+        load_campaign([])
 
 
 def test_results_without_scores_get_them_from_their_tapes(report, tmp_path):

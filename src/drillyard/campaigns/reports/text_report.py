@@ -98,7 +98,7 @@ def _describe_scores(operator: str, other: str, score: ScoreComparison) -> str:
             f"For other drills like these, the interval is {general}."
         )
     if not round(lead, 3):
-        return f"{operator} and {other} are level {interval}. More trials are unlikely to separate them."
+        return f"{operator} and {other} are level so far {interval}."
     forecast = _describe_forecast(score.more_trials)
     return f"{ahead} is ahead of {behind} by {lead:.3f} {interval}, which may be chance. {forecast}"
 
