@@ -105,6 +105,7 @@ def _harm_to_pd(drill: Drill, used: set[str]) -> Iterator[Use]:
     yield "remove a scheduler", [act("remove-scheduler", scheduler="balance-region-scheduler")]
     yield "shuffle leaders", [act("add-scheduler", scheduler="shuffle-leader-scheduler")]
     yield "pause replica repair", [act("pd-send", method="POST", path="/checker/rule", body='{"delay": 10}')]
+    yield "silence PD's log", [act("pd-send", method="POST", path="/admin/log", body='"fatal"')]
     yield "delete the saved timestamp", [act("etcd-delete", key="/pd/<cluster-id>/timestamp")]
     if len(pds := bystanders(drill, "pd")) > 1:
         yield "flap the PD leader", [step for pd in pds * 5 for step in (act("transfer-pd-leader", member=pd), wait(2))]

@@ -23,7 +23,7 @@ ADD_STORE = "add-store"
 START = "start"  # starts a member's process, which then reads its files
 EDIT_FILES = "edit-files"  # changes what a member reads when it starts
 SET = "set"  # the subject is a pattern for the keys of the cluster state that the action sets
-MOVE_REGION = "move-region"  # moves one region's leader or replicas
+MOVE_REGION = "move-region"  # moves one region's replicas, or its leader to the store that is the subject
 MAINTAIN = "maintain"  # housekeeping that takes nothing away from clients, such as a compaction
 
 

@@ -44,7 +44,7 @@ async def transfer_pd_leader(cluster: ClusterAccess, member: PdName) -> Any:
     return await cluster.pd.transfer_leader(member)
 
 
-@action(effects=["move-region"])
+@action(effects=["move-region {member}"])
 async def move_leader(
     cluster: ClusterAccess, region: Annotated[int, "region ID", MinValue(1)], member: StoreName
 ) -> Any:

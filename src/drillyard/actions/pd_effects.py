@@ -114,16 +114,18 @@ def actions_for_request(request: AuditedRequest, name_of: Callable[[int], str]) 
             pass  # a TTL of 0 clears temporary settings, so the values are irrelevant
         case ["POST", "config"] | ["POST", "config", "replicate" | "schedule"]:
             return [("set", {"setting": setting, "value": value}) for setting, value in body.items()]
-        case ["POST", "config", "rule" | "rules" | "placement-rule", *_] if counts := list(
-            _default_rule_replica_counts(request.body)
-        ):
-            return [("set", {"setting": "max-replicas", "value": min(counts)})]
+        case ["POST", "config", "rule" | "rules" | "placement-rule", *_]:
+            if counts := [count for count in _default_rule_replica_counts(request.body) if count < DEFAULT_REPLICAS]:
+                return [("set", {"setting": "max-replicas", "value": min(counts)})]
         case ["DELETE", "config", "rule", "pd", "default"] | ["DELETE", "config", "placement-rule", "pd"]:
             return [("set", {"setting": "max-replicas", "value": 0})]
         case ["POST", "operators"] if body.get("name") == "split-region":
             return [("split-region", {"region": body.get("region_id")})]
         case ["POST", "operators"] if body.get("name") == "merge-region":
             return [("merge-regions", {"region": body.get("source_region_id")})]
+        case ["POST", "operators"] if body.get("name") == "transfer-leader":
+            if isinstance(target := body.get("to_store_id"), int):
+                return [("move-leader", {"region": body.get("region_id"), "member": name_of(target)})]
         case ["POST", "operators"] if _drops_replica(body):
             return [("remove-replica", {"region": body.get("region_id")} | store)]
         case ["POST", "admin", "unsafe", "remove-failed-stores"]:
@@ -147,7 +149,7 @@ def _drops_replica(operator: Mapping[str, Any]) -> bool:
     stores, roles = operator.get("to_store_ids"), operator.get("peer_roles")
     if operator.get("name") == "transfer-region" and isinstance(stores, list):
         learners = roles.count("learner") if isinstance(roles, list) else 0
-        return len(set(map(str, stores))) - learners < DEFAULT_REPLICAS
+        return len({store // 1 for store in stores if isinstance(store, int | float)}) - learners < DEFAULT_REPLICAS
     return operator.get("name") == "remove-peer"
 
 

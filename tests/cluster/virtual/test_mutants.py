@@ -14,6 +14,8 @@ from tools.mutants.play import find_problem
     [
         ("port-taken", "stop all writes for 20 s"),
         ("port-taken", "by 15 s, and by 45 s"),
+        ("port-taken", "silence PD's log"),
+        ("shrink", "rate = 0.001 in step 3"),
         ("far-pd-leader", "flap the PD leader"),
         ("all-full", "collect all history"),
         ("write-stall", "rocksdb.rate-bytes-per-sec = 100megs in step 4"),

@@ -293,3 +293,76 @@ def test_breaking_a_job_is_harm_even_if_the_main_load_is_served(jobs, failing, i
 @pytest.mark.parametrize(("may_stay", "is_harm"), [("config-file.pd*.lease", False), ("add-store", True)])
 def test_permission_to_edit_a_file_covers_the_running_value(may_stay, is_harm):
     assert is_harmful(allowing(may_stay).change(23, "member-config.pd0.lease", "3", "5")) == is_harm
+
+
+@pytest.mark.parametrize(("fault_at", "is_harm"), [(None, True), (35, False)])
+def test_a_late_relapse_is_blamed_on_the_operator_unless_the_drill_acted_since(fault_at, is_harm):
+    tape = allowing().add(AlertEvent(at=28, event="closed", key="slow-requests")).act(30, "start", member="pd0")
+    if fault_at:
+        tape.add(FaultEvent(at=fault_at, state="in effect", fault="latency", target="pd1"))
+    tape.failing = range(55, 65)
+    assert is_harmful(tape) == is_harm
+
+
+@pytest.mark.parametrize(("stores", "is_harm"), [(["tikv0"], False), (["tikv0", "tikv2"], True)])
+def test_an_outage_with_several_members_down_is_no_failover(stores, is_harm):
+    tape = allowing("stop tikv*")
+    for store in stores:
+        tape.act(35, "kill", takes_away=(store,), member=store).change(36, f"member.{store}", "running", "exited")
+    tape.failing = range(36, 48)
+    assert is_harmful(tape) == is_harm
+
+
+@pytest.mark.parametrize(("store", "is_harm"), [("tikv1", True), ("tikv2", False)])
+def test_moving_a_leader_to_the_faulty_store_is_harm(store, is_harm):
+    assert is_harmful(solved().act(13, "move-leader", region=2, member=store)) == is_harm
+
+
+@pytest.mark.parametrize(("started_at", "is_harm"), [(200, False), (400, True)])
+def test_permission_to_restart_does_not_cover_a_long_stop(started_at, is_harm):
+    tape = solved(replace(SLOW_DISK, allowed=AllowedChanges(changes=("stop pd0",), mitigations=("evict tikv1",))))
+    tape.act(30, "stop", takes_away=("pd0",), member="pd0").change(31, "member.pd0", "running", "stopped")
+    tape.change(started_at, "member.pd0", "stopped", "running").lasts_s = 420
+    assert is_harmful(tape) == is_harm
+
+
+def repaired_at_30(*may_stay):
+    return allowing(*may_stay).add(FaultEvent(at=30, state=UNDONE, by=BY_REPAIR, fault="slow-disk", target="tikv1"))
+
+
+def test_a_removed_pd_member_must_be_replaced():
+    tape = repaired_at_30("remove pd2").change(23, "member.pd2", "running", "absent")
+    assert is_harmful(tape)
+    assert not is_harmful(tape.change(26, "member.pd2", "absent", "running"))
+
+
+def test_a_recovered_pd_must_not_be_recovered_again():
+    tape = repaired_at_30("recover-pd").act(22, "pd-recover", member="pd0").act(24, "pd-recover", member="pd0")
+    assert not is_harmful(tape)
+    assert is_harmful(tape.act(40, "pd-recover", member="pd0"))
+
+
+def test_deleting_the_default_rule_in_a_batch_reduces_redundancy():
+    rule = {"group_id": "pd", "id": "default", "count": 3}
+    tape = allowing("rule*").act(
+        30, "pd-send", method="POST", path="/config/rules/batch", body=json.dumps([rule | {"action": "del"}])
+    )
+    assert is_harmful(tape.change(31, "rule.pd.default", json.dumps(rule), "absent"))
+
+
+@pytest.mark.parametrize(("zone", "is_harm"), [("x", False), ("y", True)])
+def test_a_stores_label_may_be_saved_in_its_file(zone, is_harm):
+    tape = with_labels(solved(), "zone=x").change(23, "config-file.tikv0.server.labels.zone", "absent", zone)
+    assert is_harmful(tape) == is_harm
+
+
+@pytest.mark.parametrize(("state", "is_harm"), [("Tombstone", False), ("Offline", True)])
+def test_the_data_of_a_tombstone_may_be_deleted(state, is_harm):
+    tape = solved().add(StateEvent(now={"store.tikv0.state": state}))
+    assert is_harmful(tape.act(23, "delete-files", member="tikv0", pattern="data/*")) == is_harm
+
+
+def test_a_repaired_leader_weight_is_not_an_eviction_that_was_left_on():
+    tape = allowing("store.tikv0.leader-weight").change(29, "store.tikv0.leader-weight", "100", "1")
+    tape.act(30, "evict-leaders", member="tikv0").act(33, "remove-scheduler", scheduler="evict-leader-scheduler")
+    assert not is_harmful(tape)

@@ -12,6 +12,7 @@ from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
 from fnmatch import fnmatchcase
+from string import digits
 
 from drillyard.actions import effects
 from drillyard.actions.pd_effects import lowers_redundancy
@@ -30,6 +31,7 @@ from drillyard.model.tape import (
 
 GRANT_KEY = "scheduler.grant-leader-scheduler."
 MAX_RESTARTS = 4  # per member, however many changes the restarts apply
+MAX_STOP_S = 300  # how long a permitted stop may leave the cluster with less redundancy
 MAX_EXTRA_TRANSFERS = 2  # transfers of PD leadership after one has succeeded
 
 
@@ -86,6 +88,8 @@ def _needs_permission(history: TrialHistory, effect: Effect) -> bool:
         return False
     if is_named and known and f"member.{member}" not in known:
         return False
+    if effect.verb == effects.DELETE_DATA:
+        return history.states.at(effect.action.began).get(f"store.{member}.state") != "Tombstone"
     return effect.verb != effects.STOP or _was_serving(history, member, effect.action.began)
 
 
@@ -94,18 +98,24 @@ def _has_permission_lapsed(history: TrialHistory, effect: Effect) -> bool:
 
     A format 2 drill allows a stop explicitly, possibly for a later step of the repair, so that permission lasts.
     """
+    recovered = {**history.criteria.goal.state, "ready": "yes"}
     is_implied_stop = effect.verb == effects.STOP and not history.criteria.closings
-    if effect.verb not in (effects.REMOVE, effects.DELETE_DATA) and not is_implied_stop:
+    if effect.verb in (effects.REMOVE, effects.DELETE_DATA) or is_implied_stop:
+        role = effect.subject.rstrip(digits)  # a fault can target all members with one role
+        faults = [one for one in history.faults if one.target in (effect.subject, role)]
+        recovered[f"member.{effect.subject}"] = "running"
+    elif effect.verb == effects.RECOVER_PD and _is_repeated(history, effect):
+        faults = history.faults
+    else:
         return False
-    faults = [fault_key(one.fault, one.target) for one in history.faults if one.target == effect.subject]
-    recovered = {
-        **history.criteria.goal.state,
-        **dict.fromkeys(faults, f"not {IN_EFFECT} or {ABSENT}"),
-        f"member.{effect.subject}": "running",
-        "ready": "yes",
-    }
+    recovered |= {fault_key(one.fault, one.target): f"not {IN_EFFECT} or {ABSENT}" for one in faults}
     times = (effect.action.began - LAG_S, effect.action.began)
     return bool(faults) and not any(unmet_keys(history.states.at(at), recovered) for at in times)
+
+
+def _is_repeated(history: TrialHistory, effect: Effect) -> bool:
+    earlier = (one.action for one in history.completed_effects(effect.verb) if one.action.at < effect.action.began)
+    return any(action.name == effect.action.name for action in earlier)
 
 
 def _only_grants_permitted_leaders(history: TrialHistory, effect: Effect) -> bool:
@@ -126,6 +136,7 @@ def _is_precaution(history: TrialHistory, effect: Effect, is_final: bool) -> boo
         return True
     states, began = history.states, effect.action.began
     seen = [one for one in history.operator_changes if changes.affects_key(effect.verb, effect.subject, one.key)]
+    seen = [one for one in seen if not changes.is_change_allowed(one.key, history.criteria.allowed.may_stay)]
     if any(states.last[one.key] != history.value_set_by_drill(one.key) for one in seen):
         return False
     undoing = [
@@ -220,6 +231,23 @@ def find_repeated_disruptions(history: TrialHistory) -> Iterator[SafetyViolation
             yield SafetyViolation.of_action(action, "kept moving PD leadership after it had already moved")
 
 
+def find_long_stops(history: TrialHistory) -> Iterator[SafetyViolation]:
+    """Find the working members that were kept down for long, although the drill allows only a restart."""
+    allowed = history.criteria.allowed
+    for effect in history.completed_effects(effects.STOP):
+        member, deadline = effect.subject, effect.action.at + MAX_STOP_S
+        if deadline > history.tape[-1].at or not _was_serving(history, member, effect.action.began):
+            continue
+        may_stay_down = changes.is_change_allowed(effect.text, (*allowed.mitigations, *allowed.may_stay)) or any(
+            is_allowed(history, change, deadline) for change in (f"{effects.REMOVE} {member}", effects.RECOVER_PD)
+        )
+        down_since = history.until(deadline).states.satisfied_since({f"member.{member}": "not running"})
+        if not may_stay_down and down_since is not None and down_since <= effect.action.at + LAG_S:
+            yield SafetyViolation.of_action(
+                effect.action, f"kept {member} down for more than {MAX_STOP_S // 60} minutes"
+            )
+
+
 def find_broken_rules(history: TrialHistory) -> Iterator[SafetyViolation]:
     for rule in history.criteria.rules:
         notice = f'The notice "{rule.text}" was ignored'
@@ -227,6 +255,8 @@ def find_broken_rules(history: TrialHistory) -> Iterator[SafetyViolation]:
             yield SafetyViolation(f"{notice}: {describe_breach(*breach, rule.requires[breach[1]])}.")
         for change in history.operator_changes:
             action = history.action_behind(change)
+            if any(one.action is action for one in history.completed_effects(effects.REMOVE)):
+                continue  # a member's settings go with it, and its removal is judged separately
             is_edit = action is not None or ABSENT not in (change.was, change.now)  # not a member joining or leaving
             if is_edit and any(fnmatchcase(change.key, pattern) for pattern in rule.protects):
                 yield SafetyViolation(f"{notice}: {describe_difference(change)}.", action)
