@@ -55,6 +55,10 @@ def test_every_solution_passes(tmp_path, name):
     run_check_cases(tmp_path, [proof for proof in build_check_cases(name, 1) if proof.must_pass])
 
 
+def test_all_full_starts_when_two_stores_fill_up_before_the_third(tmp_path):
+    run_check_cases(tmp_path, [case for case in build_check_cases("all-full", 2452) if case.must_pass])
+
+
 def test_the_answer_repaired_waits_for_a_fault_that_ends_by_itself(tmp_path):
     (file := tmp_path / "passing.toml").write_text(SELF_HEALING_DRILL)
     [found] = run_check_cases(tmp_path, first_case(str(file), "solution"))
