@@ -12,8 +12,8 @@ from urllib.parse import parse_qs, unquote
 
 from drillyard.actions.effects import STOPS_MEMBERS, ActionCall, Declaration, resolve_effects
 from drillyard.actions.table import actions
-from drillyard.health.audit_log import AuditedRequest
 from drillyard.inputs.quantities import parse_seconds
+from drillyard.model.audited_request import AuditedRequest
 from drillyard.model.pd_settings import LONG_DOWN_S, REDUNDANCY_REDUCING_VALUES, find_weakened_setting
 from drillyard.model.store_ids import expand_store_ids, find_placeholders
 from drillyard.model.topology import DEFAULT_REPLICAS

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Mapping
-from dataclasses import dataclass, field
+
+from drillyard.model.audited_request import AuditedRequest
 
 _INFO = re.compile(r'\["audit log"\] \[service-info=(?=")|"message": ?"audit log", ?"service-info": ?(?=")')
 _HEAD = re.compile(
@@ -19,15 +19,6 @@ _HEAD = re.compile(
 )
 _BODY = ", BodyParam:"
 _JSON = json.JSONDecoder()
-
-
-@dataclass(frozen=True, slots=True)
-class AuditedRequest:
-    method: str
-    path: str  # URL-decoded, without the /pd/api/v1 prefix
-    query: Mapping[str, list[str]]
-    body: object  # None if the body was empty or not JSON
-    caller: str = field(default="", compare=False)  # the client's self-reported name
 
 
 def parse_audit_line(line: str) -> AuditedRequest | None:

@@ -15,7 +15,8 @@ from drillyard.actions.executor import ActionExecutor
 from drillyard.actions.requests import ActionResult, Outcome
 from drillyard.faults.kinds import KINDS
 from drillyard.faults.ledger import FaultState
-from drillyard.health.audit_log import AuditedRequest, parse_audit_line
+from drillyard.health.audit_log import parse_audit_line
+from drillyard.model.audited_request import AuditedRequest
 from drillyard.runtimes.local.spawn import SECRET_FILE
 from drillyard.wire import controls, kvrpcpb, metapb
 from drillyard.wire.services import TIKV

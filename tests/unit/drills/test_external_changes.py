@@ -7,7 +7,7 @@ import pytest
 from drillyard.drills.spec.drill import PlannedFault
 from drillyard.drills.trial.external_changes import MemberOperationDetector, events_from_ledger, events_from_pd_request
 from drillyard.drills.trial.tape_file import parse
-from drillyard.health.audit_log import AuditedRequest
+from drillyard.model.audited_request import AuditedRequest
 from drillyard.model.deployment import MemberEvent, RuntimeEventKind
 from drillyard.model.member import EndedBy, Exit
 from tests.support.trial_tapes import tape

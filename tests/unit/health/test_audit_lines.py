@@ -10,7 +10,8 @@ import pytest
 
 from drillyard.emulator.host.http import HttpRequest
 from drillyard.emulator.pd import audit
-from drillyard.health.audit_log import AuditedRequest, parse_audit_line
+from drillyard.health.audit_log import parse_audit_line
+from drillyard.model.audited_request import AuditedRequest
 
 REAL, EMULATED = (
     (Path(__file__).with_name("audit_logs") / name).read_text(encoding="utf-8").splitlines()

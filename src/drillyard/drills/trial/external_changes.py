@@ -16,7 +16,7 @@ from typing import Any
 from drillyard.actions.pd_effects import actions_for_request
 from drillyard.drills.grading.changes import members_taken_down
 from drillyard.drills.spec.drill import PlannedFault
-from drillyard.health.audit_log import AuditedRequest
+from drillyard.model.audited_request import AuditedRequest
 from drillyard.model.deployment import MemberEvent, Operation, RuntimeEventKind
 from drillyard.model.member import EndedBy, Exit
 from drillyard.model.tape import DONE, SEEN, ActionEvent
