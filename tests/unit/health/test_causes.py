@@ -307,6 +307,12 @@ CASES = [
         "tikv0 and tikv2 waited for a CPU 90% of the time",
         pace=WaitTiming(9, 2, cpu_waits={"pd0": 0.8, "tikv0": 0.6, "tikv1": 0.1, "tikv2": 0.9}),
     ),
+    Case(
+        "cpu-starved",
+        ("pd1",),
+        (ran_since(NOW - 5), with_reading("pd1", Probe.LINKS, ObservedLinks(("pd0", "pd2")))),
+        pace=WaitTiming(5, 2, cpu_waits={"pd1": 0.9}),
+    ),
     Case("pd-removed", ("pd1",), (with_response(Probe.PD_MEMBERS, WITHOUT_PD1),)),
     Case("store-offline", ("tikv1",), (with_store_entry("tikv1", state="Offline"),)),
     Case("store-down", ("tikv1",), (with_store_entry("tikv1", state="Down", last_heartbeat=NOW - 4000),), "4000 s ago"),

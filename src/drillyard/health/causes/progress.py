@@ -33,7 +33,9 @@ MAX_LISTED_LINKS = 5  # maximum number of links listed in a message
 
 def detect_cut_link(facts: DiagnosisInput) -> RuleMatch | None:
     """Detect cut network links. If one member is an endpoint of every cut link, report that member as affected."""
-    links = find_cut_links(facts.observation)
+    links = [
+        link for link in find_cut_links(facts.observation) if not any(_may_still_connect(facts, end) for end in link)
+    ]
     ends_at = tuple(dict.fromkeys(name for link in links for name in link))
     shared = tuple(name for name in ends_at if all(name in link for link in links))
     pairs = {frozenset(link): link for link in sorted(links, key=lambda link: (link[0] in shared, link))}
@@ -42,6 +44,11 @@ def detect_cut_link(facts: DiagnosisInput) -> RuleMatch | None:
         if links
         else None
     )
+
+
+def _may_still_connect(facts: DiagnosisInput, name: str) -> bool:
+    """True if a member has just started and has had too little CPU time to connect to the others."""
+    return facts.pace.cpu_waits.get(name, 0.0) > MAX_CPU_WAIT_FRACTION and facts.uptime_s(name) < ELECTION_S
 
 
 def detect_lagging_replica(facts: DiagnosisInput) -> RuleMatch | None:
