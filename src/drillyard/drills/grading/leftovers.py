@@ -84,7 +84,18 @@ def _is_about_retired_store(history: TrialHistory, key: str) -> bool:
         return False
     store, state = found[1] or found[2], history.states.last
     is_lost = state.get(f"status.{store}") == "Down" and state.get(f"regions.{store}") == "0"
-    return is_lost or state.get(f"store.{store}.state") in ("Offline", "Tombstone", ABSENT)
+    return is_lost or state.get(f"store.{store}.state") in ("Tombstone", ABSENT) or _may_be_leaving(history, store)
+
+
+def _may_be_leaving(history: TrialHistory, store: str) -> bool:
+    """True if the store is being removed, and the operator does not have to cancel the removal."""
+    key = f"store.{store}.state"
+    if history.states.last.get(key) != "Offline":
+        return False
+    if all(change.key != key for change in history.operator_changes):
+        return True
+    removal = StateDifference(key, history.states.first[key], "Offline")
+    return any(_covers(history, permission, removal) for permission in _lasting_permissions(history))
 
 
 def _covers(history: TrialHistory, permission: str, left: StateDifference) -> bool:
