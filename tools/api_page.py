@@ -51,7 +51,8 @@ HEALTH = """\
 ## Check health
 
 `verify` returns a report, whether or not the cluster is healthy. In a report, `gates` holds the health checks and
-`trouble` explains a failure. This example uses the asynchronous API:
+`trouble` explains a failure. `findings` also reports problems that fail no check.
+This example uses the asynchronous API:
 
 ```python
 import asyncio
@@ -65,6 +66,8 @@ async def main():
         report = await cluster.verify()
         print(report.is_ready)  # prints: False
         print(report.trouble.cause.name)  # prints: stopped
+        findings = await cluster.findings()
+        print(findings[0].severity, *findings[0].subjects)  # prints: critical tikv0
 
 
 asyncio.run(main())
@@ -175,7 +178,7 @@ the manual never mentioned are not kept.
 """
 SECTIONS = {
     START: ("cluster_sync", "cluster", "ClusterOptions", "Cluster", "SyncCluster"),
-    HEALTH: ("Report", "Problem", "Cause", "MemberRow"),
+    HEALTH: ("Report", "Problem", "ClusterFinding", "Cause", "MemberRow"),
     FAULTS: ("InjectedFault", "LoadPlan", "SyncLoad", "LoadResult"),
     DRILLS: ("Yard", "OperatorOptions", "OperatorSession", "ActionResult", "GradedTrial", "Grade"),
     CAMPAIGNS: (
@@ -205,7 +208,7 @@ def text() -> str:
     remaining = {name: getattr(drillyard, name) for name in drillyard.__all__ if name not in old_names}
     parts = [INTRODUCTION]
     for example, names in SECTIONS.items():
-        parts += [example, *(_render_entry(remaining.pop(name)) for name in names)]
+        parts += [example, *(_render_entry(name, remaining.pop(name)) for name in names)]
     classes = {one for one in remaining.values() if inspect.isclass(one)}
     errors = {one for one in classes if issubclass(one, Exception)}
     events = set(EVENTS.values())
@@ -255,7 +258,7 @@ def _public_fields(owner: type) -> list[dataclasses.Field[Any]]:
     return [field for field in fields if _is_public(owner, field.name)]
 
 
-def _render_entry(one: Any) -> str:
+def _render_entry(title: str, one: Any) -> str:
     if not inspect.isclass(one):
         parts = [f"`{_signature(one)}`", _docstring(one)]
     elif one is api.SyncCluster:
@@ -266,7 +269,7 @@ def _render_entry(one: Any) -> str:
         parts = [f"`{_signature(one).removesuffix(' -> None')}`", _docstring(one), *_render_methods(one)]
     else:
         parts = [_docstring(one), "\n".join(_render_fields(one)), *_render_methods(one)]
-    return "\n\n".join(part for part in (f"### {one.__name__}", *parts) if part) + "\n"
+    return "\n\n".join(part for part in (f"### {title}", *parts) if part) + "\n"
 
 
 def _render_fields(owner: type) -> list[str]:

@@ -32,8 +32,14 @@ def action_methods_stub() -> str:
     return "\n".join(lines)
 
 
+def _defining_module(name: str) -> str:
+    """Return the module to import a public name from. Constants and aliases are in `drillyard.api`."""
+    value = getattr(drillyard, name)
+    return str(value.__module__) if getattr(value, "__name__", "") == name else "drillyard.api"
+
+
 def package_stub() -> str:
-    homes = {name: getattr(getattr(drillyard, name), "__module__", "drillyard.api") for name in drillyard.__all__}
+    homes = {name: _defining_module(name) for name in drillyard.__all__}
     old = compat.old_names_of(homes)
     imports = [f"from {home} import {name} as {name}" for name, home in homes.items() if name not in old]
     aliases = [f"{name} = {current}" for name, current in old.items()]

@@ -39,6 +39,8 @@ _EXPORTS = {  # module -> the public names that it defines
     ),
     "api": (
         "Cluster",
+        "ClusterFinding",
+        "Severity",
         "Connection",
         "DEFAULT_NAME",
         "Diagnosis",

@@ -18,6 +18,8 @@ from drillyard.api.context import NotReady, cluster
 from drillyard.api.options import ClusterOptions
 from drillyard.api.yard import Yard
 from drillyard.errors import DrillyardError, EvidenceLost, Misuse, NotServed, RuntimeRefusal
+from drillyard.health.findings.finding import Finding as ClusterFinding  # `drillyard.Finding` is an incident's symptom
+from drillyard.health.findings.finding import Severity
 from drillyard.health.report import (
     Diagnosis,
     DownReport,
@@ -36,6 +38,7 @@ from drillyard.operations.status import Connection, DeploymentList, DeploymentSt
 __all__ = [
     "DEFAULT_NAME",
     "Cluster",
+    "ClusterFinding",
     "ClusterOptions",
     "Connection",
     "DeploymentList",
@@ -56,6 +59,7 @@ __all__ = [
     "ReportOutcome",
     "ResetReport",
     "RuntimeRefusal",
+    "Severity",
     "Survivability",
     "SyncCluster",
     "SyncLoad",

@@ -63,6 +63,7 @@ class SyncCluster(BlockingActionMethods):
         return self._handle.pd_endpoints
 
     verify = _make_blocking(Cluster.verify)
+    findings = _make_blocking(Cluster.findings)
     concerns = _make_blocking(Cluster.concerns)
     diagnose = _make_blocking(Cluster.diagnose)
     status = _make_blocking(Cluster.status)

@@ -16,6 +16,8 @@ from drillyard.actions.table import action_named
 from drillyard.api.action_methods import ActionMethods
 from drillyard.errors import Misuse, RuntimeRefusal
 from drillyard.health.causes.cause import Cause
+from drillyard.health.finding_report import as_concerns
+from drillyard.health.findings.finding import Finding as ClusterFinding
 from drillyard.health.report import Diagnosis, DownReport, MemberRow, Report, ResetReport
 from drillyard.inputs.quantities import Duration, parse_timeout, parse_whole_seconds
 from drillyard.model.deployment import Operation
@@ -81,11 +83,23 @@ class Cluster(ActionMethods):
         self.report = await self._run(up.verify, None if wait_s is None else parse_timeout(wait_s, "wait_s"))
         return self.report
 
-    async def concerns(self) -> tuple[Cause, ...]:
-        """Return warnings about problems that the health checks may miss, such as disabled replica repair."""
-        from drillyard.operations.collect_warnings import collect_warnings
+    async def findings(self, wait_s: Duration | None = None) -> tuple[ClusterFinding, ...]:
+        """Run the health checks as `verify` does, and return everything that is wrong, most important first.
 
-        return await self._run(collect_warnings)
+        This includes problems that fail no check, such as disabled replica repair. The result of the checks is stored
+        in `report`. There are no findings during a trial.
+        """
+        from drillyard.operations.findings import collect_findings
+
+        async with self._access() as cluster:
+            self.report = await up.verify(cluster, None if wait_s is None else parse_timeout(wait_s, "wait_s"))
+            return await collect_findings(cluster, self.report.trouble)
+
+    async def concerns(self) -> tuple[Cause, ...]:
+        """Return the findings other than the cause of a failed health check. `findings` gives more detail."""
+        findings = await self.findings()
+        assert self.report is not None
+        return as_concerns(findings, self.report.trouble)
 
     async def diagnose(self) -> Diagnosis:
         """Run the health checks and save an evidence bundle with an HTML report, even if the cluster is healthy."""
