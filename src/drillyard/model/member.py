@@ -49,6 +49,7 @@ class EndedBy(StrEnum):
     NOT_STARTED = "not started"  # the member failed to start
     UNSCHEDULABLE = "unschedulable"  # no node can run the pod
     UNBOUND = "unbound"  # the pod's PersistentVolumeClaim is unbound
+    REJECTED = "rejected"  # a quota or an admission policy forbids the pod
     NO_IMAGE = "no image"
     UNREACHED = "unreached"  # an attached member accepts no connections; see `Exit.error`
     UNKNOWN = ""  # the member exited by itself or was killed externally
@@ -141,6 +142,7 @@ class DeployedMember:
     is_attached: bool = False  # managed externally; logs are available only if it has a container
     pending: str = ""  # why the runtime is still starting the member; `running` is already True at this stage
     is_in_crash_loop: bool = False  # the member is down, and the runtime is backing off before restarting it
+    unreachable: tuple[str, ...] = ()  # addresses that this machine cannot reach, although PD reports the member alive
 
     @property
     def address(self) -> str:
