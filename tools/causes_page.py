@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 
-from drillyard.health.causes import exit_diagnosis, search, warning_rules
+from drillyard.health.causes import exit_diagnosis, search
 from drillyard.health.causes.catalogue import (
     CAUSES_WITH_PASSING_CHECKS,
     DRILL_MEANINGS,
@@ -21,7 +21,6 @@ from drillyard.health.causes.state_rules import STATE_RULES, StateRule
 from drillyard.health.exits import ExitedMember
 from drillyard.model.member import DeployedMember, EndedBy, Exit
 from drillyard.model.topology import Role
-from drillyard.operations import collect_warnings
 
 INTRODUCTION = """\
 # Causes
@@ -49,22 +48,11 @@ message shows the first problem that the checks found.
 These are all the causes, in order of precedence:
 """
 
-WARNINGS_AND_DRILLS = f"""\
+WARNINGS_AND_DRILLS = """\
 ## Warnings
 
-Some problems do not fail any health check, or are the underlying reason for a reported cause. Drillyard looks for these
-problems in PD's state and in the stores' metrics, locks and directories. `verify` and `watch` print each one as a
-warning with a suggested fix, and `Cluster.concerns()` returns them in Python. The possible warnings are:
-
-{", ".join(f"`{name}`" for name in warning_rules.NAMES)}.
-
-- Warnings do not affect the exit code, and are not sent to webhooks, Alertmanager or `--metrics`.
-- Warnings are not available if the containers can only be reached through a relay.
-- Drillyard scans at most {collect_warnings.MAX_LOCK_SCAN_REGIONS} regions for locks. It skips the scan unless all
-  members are running. It never scans an attached cluster.
-- `safe-point-held` means either `safe-point-dead` or `safe-point-live`. A single check cannot tell them apart.
-- There are no warnings for a slow PD disk or for the other causes in the next section. Detecting those requires
-  information from clients, hosts or people.
+Some problems do not fail any health check, or are the underlying reason for a cause above. [Findings](findings.md)
+lists the rules that detect them.
 
 ## Causes in drills
 
@@ -135,6 +123,7 @@ SYMPTOMS: tuple[tuple[str, tuple[str, ...]], ...] = (
         ),
     ),
     ("A member of an [attached](../guides/attach.md) cluster is down", ("pd-down", "store-down", "tiflash-down")),
+    ("An attached cluster works, but Drillyard cannot connect to its members", ("addresses-unreachable",)),
     (
         "A [pod](../guides/kubernetes.md) does not start",
         ("unschedulable", "unbound-claim", "missing-image", "crash-loop"),
@@ -157,6 +146,7 @@ SYMPTOMS: tuple[tuple[str, tuple[str, ...]], ...] = (
 
 # Example values for the {found} placeholder in each cause's message.
 EXAMPLES = {
+    "addresses-unreachable": "10.0.1.4:20160 (tikv-4) and 10.0.1.4:20180 (tikv-4)",
     "bad-certificate": "tikv.pem, checked with ca.pem: certificate has expired",
     "bad-config": "unknown configuration options: lease",
     "bad-flag": "unknown argument --no-such=1",
@@ -272,7 +262,7 @@ def _format_section(name: str) -> str:
 def _format_fix(entry: ExitRule | StateRule) -> str:
     if not entry.is_replaced:
         return entry.fix
-    return f"`drillyard replace {{who}}`\n- **Fix if the cluster does not support `replace`:** {entry.fix}"
+    return f"`drillyard replace {{who}}`\n- **Fix if `replace` is unsupported or not known to be safe:** {entry.fix}"
 
 
 def _describe_exit_rule(kind: ExitRule) -> list[str]:
@@ -313,7 +303,7 @@ def _example_from_template(name: str, text: str, data: str, fix: str) -> Cause:
     words = search.SINGULAR_WORDS if first == who else search.PLURAL_WORDS
     words = words | {"member": who, "who": who, "option": "", "found": EXAMPLES.get(name, "")}
     words |= search.command_placeholders(first, "")
-    words["number"] = "1"
+    words["number"] = "3"
     words["revive"] = f"`drillyard {'resume' if name == 'paused' else 'start'} {first}`"
     if name in ("pd-down", "store-down") and text == "{found}":
         first = "pd0" if name == "pd-down" else "tikv-4"

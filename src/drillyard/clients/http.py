@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 import h11
@@ -32,6 +32,12 @@ class HttpClientResponse:
     status: int
     body: bytes
     is_cut: bool = False  # the body was truncated to the requested `head_bytes`
+    header_lines: bytes = field(default=b"", compare=False)
+
+    def header(self, name: str) -> str:
+        """Return the value of the header with this lower-case name, or "" if there is none."""
+        pairs = (line.partition(":") for line in self.header_lines.decode("latin-1").splitlines())
+        return next((value.strip() for key, _, value in pairs if key.lower() == name), "")
 
     def json(self) -> Any:
         try:
@@ -60,7 +66,8 @@ class HttpClient:
     def __init__(self, address: str, dial: Dial = dial_directly, *, is_tls: bool = False) -> None:
         self.address = address
         self._pool = ConnectionPool(
-            lambda: (*calls.split_address(dial(address)), is_tls or tls.client_context(address, tls.HTTP))
+            lambda: (*calls.split_address(dial(address)), is_tls or tls.client_context(address, tls.HTTP)),
+            server_name=address.rpartition(":")[0].strip("[]"),
         )
 
     async def get(
@@ -107,7 +114,7 @@ class HttpClient:
         if response.is_truncated and request.max_response_bytes == MAX_RESPONSE_BYTES:
             text = f"the response to {request.target} is larger than {MAX_RESPONSE_BYTES >> 20} MiB"
             raise CallFailed(calls.MALFORMED, text)
-        return HttpClientResponse(response.status, response.body, response.is_truncated)
+        return HttpClientResponse(response.status, response.body, response.is_truncated, response.header_lines)
 
     async def get_json(self, path: str, *, timeout_s: float, headers: Headers = ()) -> Any:
         """Send a GET request and return the parsed JSON. Any status but 200 raises an error that quotes the body."""

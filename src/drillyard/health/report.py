@@ -22,6 +22,7 @@ from drillyard.health.checks import (
     describe_if_inactive,
     describe_not_running,
 )
+from drillyard.health.findings.finding import Finding
 from drillyard.health.survivability import Survivability, compute_survivability
 from drillyard.model.deployment import ContainerNetwork, Deployment, TiFlashStore
 from drillyard.model.deployment import format_name_option as format_name_option
@@ -36,6 +37,7 @@ from drillyard.model.observation import (
     ObservedLinks,
     ObservedPdHealth,
     ObservedPdMembers,
+    ObservedPlacement,
     ObservedProgress,
     ObservedRegions,
     ObservedStores,
@@ -205,6 +207,7 @@ class Problem:
     is_down: bool = False  # no member is running, so only `text` and `next_command` need to be shown
     is_saved: bool = False  # if True, `evidence` is a directory; otherwise it explains why nothing was saved
     is_log_telling: bool = True  # True if `log_lines` may say more than the diagnosed cause does
+    other_causes: tuple[Cause, ...] = ()  # of the exits that `cause` does not explain
 
     def with_evidence(self, saved: SavedEvidence) -> Problem:
         return replace(self, evidence=saved.text, is_saved=saved.is_saved)
@@ -250,6 +253,7 @@ class Diagnosis:
     report: Report
     evidence: str
     is_saved: bool = True
+    findings: tuple[Finding, ...] = ()
 
     @property
     def page(self) -> Path | None:
@@ -470,13 +474,15 @@ def describe_probe_response(answer: Answer | None) -> str:
     return "" if answer is None else _describe_replica_response(answer)
 
 
-def _describe_replica_response(answer: ObservedDataPath | ObservedLinks | ObservedProgress | ObservedDiskSpace) -> str:
+def _describe_replica_response(
+    answer: ObservedDataPath | ObservedLinks | ObservedProgress | ObservedDiskSpace | ObservedPlacement,
+) -> str:
     if isinstance(answer, ObservedLinks):
         wrong = [*(f"cannot reach {name}" for name in answer.cut), *(f"slow link to {name}" for name in answer.slow)]
         return ", ".join(wrong) or "can reach the other members"
     if isinstance(answer, ObservedProgress):
         return f"lagging replicas in region {answer.region_id}: {', '.join(answer.behind) or 'none'}"
-    if isinstance(answer, ObservedDiskSpace):
+    if isinstance(answer, ObservedDiskSpace | ObservedPlacement):
         return answer.text
     if not answer.reason:
         return f"succeeded in region {answer.region_id}"

@@ -46,9 +46,8 @@ async def explain(cluster: ClusterAccess, picture: ClusterStatus, pace: WaitTimi
     deployment = picture.deployment
     log_tails = await _fetch_all_log_tails(cluster, picture)
     is_secret = is_in_trial(deployment.directory)
-    cause = (
-        None if is_secret else _diagnose_cause(picture, pace, {name: tail.lines for name, tail in log_tails.items()})
-    )
+    lines = {name: tail.lines for name, tail in log_tails.items()}
+    cause, other_causes = (None, ()) if is_secret else _diagnose_causes(picture, pace, lines)
     culprit = _find_culprit(picture, verdict, cause, ending)
     tail = log_tails[culprit.name].last_nonempty if culprit is not None else LogTail("", ())
     unmet = tuple(lack.text for lack in verdict.lacks)
@@ -73,6 +72,7 @@ async def explain(cluster: ClusterAccess, picture: ClusterStatus, pace: WaitTimi
         state=format_member_states(deployment),
         is_down=is_down,
         is_log_telling=culprit is None or _log_is_relevant(culprit),
+        other_causes=other_causes,
     )
 
 
@@ -104,7 +104,10 @@ def format_member_states(deployment: Deployment) -> str:
 # ---- Finding the cause and the member at fault ----
 
 
-def _diagnose_cause(picture: ClusterStatus, pace: WaitTiming, words: Mapping[str, tuple[str, ...]]) -> Cause | None:
+def _diagnose_causes(
+    picture: ClusterStatus, pace: WaitTiming, words: Mapping[str, tuple[str, ...]]
+) -> tuple[Cause | None, tuple[Cause, ...]]:
+    """Return the root cause, and the causes of any other exits."""
     deployment, since = picture.deployment, picture.observation.started.since or 0.0
     option = format_name_option(deployment.name)
     ended = tuple(
@@ -113,9 +116,9 @@ def _diagnose_cause(picture: ClusterStatus, pace: WaitTiming, words: Mapping[str
         if _exit_is_relevant(member, since) or _is_crash_looping(picture, member)
     )
     certificates = _certificate_problems(deployment)
-    return search.find_root_cause(
-        DiagnosisInput(picture.observation, picture.readiness, ended, words, pace, option, certificates)
-    )
+    facts = DiagnosisInput(picture.observation, picture.readiness, ended, words, pace, option, certificates)
+    root = search.find_root_cause(facts)
+    return root, search.find_other_exit_causes(facts, root)
 
 
 def _certificate_problems(deployment: Deployment) -> dict[str, str]:

@@ -2,10 +2,26 @@
 
 from __future__ import annotations
 
+import asyncio
+
 from drillyard.access import ClusterAccess
-from drillyard.health.findings.finding import Finding, Severity
+from drillyard.health.causes.exit_diagnosis import find_rejected_store_id
+from drillyard.health.causes.progress import is_loading_regions
+from drillyard.health.exits import ExitedMember
+from drillyard.health.findings.finding import Finding
+from drillyard.health.findings.rules import find_all
+from drillyard.health.findings.survey import HostFacts, Survey, SurveyedMember
 from drillyard.health.report import Problem
-from drillyard.operations.collect_warnings import collect_warnings
+from drillyard.model.deployment import TidbPresence, format_name_option
+from drillyard.model.member import DeployedMember
+from drillyard.model.topology import Role
+from drillyard.operations.explain_failure import fetch_log_tails
+from drillyard.operations.host_status import hosts_down
+from drillyard.runtimes.data_dirs import list_data_dirs
+from drillyard.runtimes.trial_lock import is_in_trial
+
+# With these causes, whatever responds at the members' addresses may not be this cluster.
+NOT_SURVEYED = ("foreign-cluster", "addresses-unreachable")
 
 
 async def collect_findings(cluster: ClusterAccess, problem: Problem | None) -> tuple[Finding, ...]:
@@ -13,8 +29,51 @@ async def collect_findings(cluster: ClusterAccess, problem: Problem | None) -> t
 
     The result is empty during a trial.
     """
-    causes = [(problem.cause, Severity.CRITICAL)] if problem and problem.cause else []
-    causes += [(cause, Severity.WARNING) for cause in await collect_warnings(cluster)]
-    return tuple(
-        Finding(one.name, severity, one.members, one.text, "", "", one.fix, one.data) for one, severity in causes
+    if is_in_trial((await cluster.refresh()).directory):
+        return ()
+    return find_all(await survey_cluster(cluster, problem))
+
+
+async def survey_cluster(cluster: ClusterAccess, problem: Problem | None) -> Survey:
+    from drillyard.operations.survey.collect import take_survey  # lazy, to avoid loading the RPC library
+    from drillyard.operations.survey.direct import DirectSource
+
+    deployment = cluster.deployment
+    causes = (problem.cause, *problem.other_causes) if problem and problem.cause else ()
+    scheme = "https" if any(member.tls_paths for member in deployment.topology.members) else "http"
+
+    async def describe(member: DeployedMember) -> SurveyedMember:
+        url = f"{scheme}://{member.status_address or member.address}"
+        host = await _inspect_host(cluster, member) if problem and not member.is_attached else HostFacts()
+        return SurveyedMember(
+            member.name, member.role, member.address, url, member.running and not member.paused, host=host
+        )
+
+    known = Survey(
+        members=tuple(await asyncio.gather(*map(describe, deployment.members))),
+        failed_check=problem.gate if problem else "",
+        check_causes=causes,
+        is_attached=deployment.is_attached,
+        is_tidb=deployment.tidb is TidbPresence.PRESENT,
+        option=format_name_option(cluster.name),
+    )
+    if not deployment.is_up or deployment.is_foreign or any(cause.name in NOT_SURVEYED for cause in causes):
+        return known
+    await cluster.connect()
+    return await take_survey(DirectSource(cluster), known)
+
+
+async def _inspect_host(cluster: ClusterAccess, member: DeployedMember) -> HostFacts:
+    if not member.running and member.name in hosts_down(cluster):
+        return HostFacts(is_down=True)
+    if member.role is Role.PD or not member.files or member.paused:
+        return HostFacts()
+    lines = (await fetch_log_tails(cluster, member, 0.0)).lines
+    if member.running or member.exit is None:
+        return HostFacts(is_loading=member.running and is_loading_regions(lines, cluster.clock.now()))
+    deployment = cluster.deployment
+    others = (path for path in list_data_dirs(deployment, member.name) if path != member.data_dir)
+    return HostFacts(
+        rejected_store_id=find_rejected_store_id(ExitedMember(member, lines)),
+        other_data_dirs=tuple(str(path.relative_to(deployment.directory)) for path in others if any(path.iterdir())),
     )

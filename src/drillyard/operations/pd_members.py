@@ -35,13 +35,13 @@ async def pd_members(cluster: ClusterAccess) -> dict[str, Any]:
         "leader": leader,
         "leads_for_s": round(cluster.clock.now() - since) if since else None,
         "timestamps_ahead_s": next(
-            iter([await _timestamp_skew_s(cluster, pd) for pd in pds if pd.name == leader]), None
+            iter([await timestamp_skew_s(cluster, pd) for pd in pds if pd.name == leader]), None
         ),
         "members": rows,
     }
 
 
-async def _timestamp_skew_s(cluster: ClusterAccess, leader: DeployedMember) -> int | None:
+async def timestamp_skew_s(cluster: ClusterAccess, leader: DeployedMember) -> int | None:
     """Return how many seconds PD's timestamps are ahead of the local clock, or None if the request fails."""
     with suppress(CallFailed), closing(PdClient(leader.name, leader.address, cluster.resolve_address)) as client:
         ((physical_ms, _),) = await client.timestamps(cluster.cluster_id, 1, timeout_s=TIMESTAMP_S)

@@ -7,9 +7,9 @@ import pytest
 from drillyard.faults import inject
 from drillyard.faults.fault import Fault, FaultRefused
 from drillyard.model.topology import Profile, Topology
-from drillyard.operations.collect_warnings import collect_warnings
 from drillyard.operations.host_status import memory_limit_of
 from drillyard.operations.up import verify
+from tests.support.current_findings import current_findings
 from tests.support.pd_steps import PDS, leader, log_of, timestamp
 
 
@@ -142,8 +142,8 @@ def test_warnings_distinguish_similar_faults(virtual_cluster):
         for name, fault in faults.items():
             async with inject.temporary_fault(cluster, fault, force=True):
                 await asyncio.sleep(16)
-                assert [one.name for one in await collect_warnings(cluster)] == [name]
+                assert [one.cause for one in await current_findings(cluster)] == [name]
             assert await is_ready(cluster)
-            assert await collect_warnings(cluster) == ()
+            assert await current_findings(cluster) == ()
 
     virtual_cluster(steps)

@@ -6,7 +6,7 @@ from drillyard.actions.executor import ActionExecutor
 from drillyard.actions.requests import Outcome, Policy
 from drillyard.clients.tikv import AttemptResult
 from drillyard.health.metric_scrapes import metric_values
-from drillyard.operations.collect_warnings import collect_warnings
+from tests.support.current_findings import current_findings
 from tests.support.pd_steps import STORES, ask
 
 KIB = 1 << 10
@@ -54,16 +54,16 @@ def test_writes_over_the_quota_are_late(virtual_cluster):
 
 def test_writes_wait_for_compaction(virtual_cluster):
     async def steps(cluster):
-        assert await collect_warnings(cluster) == ()
+        assert await current_findings(cluster) == ()
         await set_all(cluster, "rocksdb.rate-bytes-per-sec", "16KB")
         await set_all(cluster, "rocksdb.defaultcf.write-buffer-size", "16KB")
         writing = asyncio.create_task(write(cluster, 4, 128 * KIB))
         await asyncio.sleep(1)
-        assert [(one.name, one.members) for one in await collect_warnings(cluster)] == [("write-stall", STORES)]
+        assert [(one.cause, one.subjects) for one in await current_findings(cluster)] == [("write-stall", STORES)]
         assert await total(cluster, "tikv_scheduler_too_busy_total") > 0
         await set_all(cluster, "rocksdb.rate-bytes-per-sec", "10GB")
         assert await writing < 2
-        assert await collect_warnings(cluster) == ()
+        assert await current_findings(cluster) == ()
 
     virtual_cluster(steps)
 

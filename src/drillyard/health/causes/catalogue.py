@@ -9,7 +9,7 @@ from drillyard.health.causes.exit_rules import EXIT_RULES
 from drillyard.health.causes.state_rules import CERTIFICATE_RULE, STATE_RULES
 
 EVICTED = "leaders-evicted"
-CAUSES_WITH_PASSING_CHECKS = {  # causes that can be present while all health checks pass; `warning_rules` detects some
+CAUSES_WITH_PASSING_CHECKS = {  # causes that can be present while all health checks pass
     EVICTED: "A PD scheduler is evicting region leaders from a healthy store.",
     "balance-off": "A PD limit, pause, scheduler, rule or label keeps leaders or regions unbalanced, and no "
     "more specific "
@@ -43,6 +43,17 @@ INDIRECT_CAUSES = {  # root causes for which the health checks show only a sympt
     "required.",
     "repair-off": "A setting prevents PD from replacing lost replicas. No subject is required.",
 }
+FINDINGS_ONLY = {  # causes that no drill has, so operators cannot choose them
+    "clock-drift": "The members' clocks disagree.",
+    "critical-error": "A store has recorded an error that TiKV considers critical.",
+    "near-limit": "A member is close to its memory or open file limit.",
+    "resolved-ts-stuck": "A region's resolved timestamp does not advance, usually because of an old lock.",
+    "safe-point-held": "A service's safe point blocks GC. Only its owner knows whether the service still needs it.",
+    "settings-differ": "Members of the same role run with different settings.",
+    "slow-requests": "Writes are slow, and no other finding explains why.",
+    "store-overloaded": "A store receives more requests than it can handle.",
+    "versions-differ": "Members of the same role run different versions.",
+}
 DRILL_MEANINGS = {  # causes that have a broader meaning in drills than in `verify`
     "low-space": "A store's disk is so full that PD places no replicas on it, or the store rejects writes.",
     "store-tombstone": "A store was permanently removed from the cluster, but is still listed as a member or "
@@ -60,7 +71,15 @@ VERIFY_CAUSES: Mapping[str, str] = {
     **{rule.name: rule.meaning for rule in STATE_RULES if rule.name not in {one.name for one in EXIT_RULES}},
 }
 # No drill has these causes, so they are left out of the list from which the operator chooses a diagnosis.
-NOT_IN_DRILLS = ("pd-down", "tiflash-down", "missing-image", "unbound-claim", "unschedulable", "crash-loop")
+NOT_IN_DRILLS = (
+    "addresses-unreachable",
+    "pd-down",
+    "tiflash-down",
+    "missing-image",
+    "unbound-claim",
+    "unschedulable",
+    "crash-loop",
+)
 CAUSES: Mapping[str, str] = {
     **{name: meaning for name, meaning in VERIFY_CAUSES.items() if name not in NOT_IN_DRILLS},
     **DRILL_MEANINGS,
@@ -68,3 +87,4 @@ CAUSES: Mapping[str, str] = {
     **DUPLICATE_ADDRESS_CAUSES,
     **INDIRECT_CAUSES,
 }
+ALL_CAUSES: Mapping[str, str] = {**VERIFY_CAUSES, **CAUSES, **FINDINGS_ONLY}

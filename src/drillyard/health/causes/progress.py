@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 
 from drillyard.health.causes.cause import RuleMatch
 from drillyard.health.causes.quorums import ELECTION_S
@@ -110,6 +111,16 @@ def detect_slow_start(facts: DiagnosisInput) -> RuleMatch | None:
     if not starting or min(_seconds_without_progress(facts, name) for name in starting) >= STALL_S:
         return None
     return RuleMatch(tuple(starting), f"{max(0.0, min(facts.uptime_s(name) for name in starting)):.1f} s")
+
+
+def is_loading_regions(log: Sequence[str], now: float) -> bool:
+    """True if a store's log shows that it has started, is not ready yet, and has recently loaded a region."""
+    for line in reversed(log):
+        if "ready to serve" in line:
+            return False
+        if "Welcome to TiKV" in line:
+            return any(LOADS_REGION in one and now - parse_log_time(one, 0.0) < STALL_S for one in log)
+    return False
 
 
 def detect_startup_hang(facts: DiagnosisInput) -> RuleMatch | None:

@@ -31,6 +31,16 @@ def find_root_cause(facts: DiagnosisInput) -> Cause | None:
     return data_advice.adjust_data_advice(cause, facts) if cause else None
 
 
+def find_other_exit_causes(facts: DiagnosisInput, root: Cause | None) -> tuple[Cause, ...]:
+    """Return the causes of the unexpected exits that the root cause does not already describe."""
+    causes = filter(None, map(exit_diagnosis.diagnose_exit, facts.unexpected_exits))
+    return tuple(
+        data_advice.adjust_data_advice(cause, facts)
+        for cause in causes
+        if root is None or cause.members[0] not in root.members or root.name in ("pd-quorum-lost", "region-quorum-lost")
+    )
+
+
 def _first_matching_cause(facts: DiagnosisInput) -> Cause | None:
     if (facts.unexpected_exits or not facts.is_down) and (found := members.detect_bad_certificate(facts)):
         # checked first, because TLS problems cause many different exit errors

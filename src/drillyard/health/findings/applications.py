@@ -1,0 +1,117 @@
+"""Rules for problems that applications cause: rejected writes, conflicts and old locks."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator
+
+from drillyard.health.findings import metrics
+from drillyard.health.findings.rule import (
+    Match,
+    format_duration,
+    list_briefly,
+    names_of,
+    rule,
+)
+from drillyard.health.findings.survey import Survey, SurveyedMember
+
+OLD_TRANSACTION_S = 15
+RENEWED_FOR_S = 30  # every 10 s, a live client extends its TTL to 20 s ahead
+MIN_CONFLICTS, CONFLICT_SHARE = 5, 0.3
+MAX_RESOLVED_TS_GAP_S = 600
+
+
+def _jobs_failing_with(survey: Survey, text: str) -> tuple[str, ...]:
+    return tuple(job.name for job in survey.jobs if job.failed > job.succeeded and text in job.latest_error.lower())
+
+
+def _scan_locks_command(survey: Survey) -> str:
+    address = next((store.address for store in survey.stores if store.is_active), "")
+    return f"tikv-ctl --host {shlex.quote(address)} scan --from z --limit 100 --show-cf lock"
+
+
+@rule("entry-too-large", "a write exceeds raftstore.raft-entry-max-size", ("hot-key",))
+def entry_too_large(survey: Survey) -> Iterator[Match]:
+    stores = [one for one in survey.stores if one.metrics.increase(metrics.STORAGE_RESULTS, metrics.TOO_LARGE)]
+    if (jobs := _jobs_failing_with(survey, "too large")) or stores:
+        where = f"from {list_briefly(jobs)}" if jobs else f"to {list_briefly(names_of(stores))}"
+        yield Match(
+            jobs,
+            f"writes {where} are rejected as too large",
+            (stores or survey.members)[-1].metrics_command("err_raft_entry_too_large"),
+            "ask the application's owner to write smaller values or batches",
+        )
+
+
+def _has_many_conflicts(store: SurveyedMember) -> bool:
+    failed, total = (store.metrics.increase(metrics.COMMAND_STAGES, one) for one in (metrics.FAILED, 'stage="new"'))
+    return failed >= max(MIN_CONFLICTS, CONFLICT_SHARE * total)
+
+
+@rule(
+    "hot-key",
+    f"{CONFLICT_SHARE:.0%} of a store's prewrites fail while all checks pass, or most of a job's writes conflict",
+)
+def hot_key(survey: Survey) -> Iterator[Match]:
+    stores = [store for store in survey.stores if _has_many_conflicts(store) and not survey.failed_check]
+    if (jobs := _jobs_failing_with(survey, "conflict")) or stores:
+        where = f"of {list_briefly(jobs)}" if jobs else f"on {list_briefly(names_of(stores))}"
+        yield Match(
+            jobs,
+            f"the transactions {where} keep conflicting",
+            (stores or survey.members)[-1].metrics_command(metrics.COMMAND_STAGES),
+            "ask the application's owner to spread the writes over more keys, or to use pessimistic transactions",
+        )
+
+
+@rule(
+    "long-transaction",
+    f"a transaction has held locks for {OLD_TRANSACTION_S} s, and has extended their TTL",
+    ("hot-key", "resolved-ts-stuck"),
+)
+def long_transaction(survey: Survey) -> Iterator[Match]:
+    if ages := [one.age_s for one in survey.transactions if one.is_renewed and one.ttl_s > one.age_s]:
+        yield Match(
+            (),
+            f"a transaction has held locks for {max(ages):.0f} s and has extended its TTL",
+            _scan_locks_command(survey),
+            f"wait for it to commit; {survey.act('locks')} shows its locks",
+            is_critical=False,
+        )
+
+
+@rule(
+    "locks-left",
+    f"locks are {OLD_TRANSACTION_S} s old, are not renewed, and will not expire within {RENEWED_FOR_S} s",
+    explains=("hot-key", "resolved-ts-stuck"),
+)
+def locks_left(survey: Survey) -> Iterator[Match]:
+    if ages := [
+        one.age_s for one in survey.transactions if not one.is_renewed and one.ttl_s > one.age_s + RENEWED_FOR_S
+    ]:
+        yield Match(
+            (),
+            f"a transaction has held locks for {max(ages):.0f} s without extending its TTL",
+            _scan_locks_command(survey),
+            f"{survey.act('locks')} shows its keys; ask their owner whether the client is gone, and only then use the "
+            "action end-transactions",
+            is_critical=False,
+        )
+
+
+@rule("resolved-ts-stuck", f"a region's resolved timestamp is over {MAX_RESOLVED_TS_GAP_S // 60} minutes old")
+def resolved_ts_stuck(survey: Survey) -> Iterator[Match]:
+    """Stores track this themselves, so it reveals old locks on clusters that are too large for a lock scan."""
+    for store in sorted(survey.stores, key=lambda one: -one.metrics.highest(metrics.RESOLVED_TS_GAP))[:1]:
+        gap_s = store.metrics.highest(metrics.RESOLVED_TS_GAP) / 1000
+        if gap_s > MAX_RESOLVED_TS_GAP_S and (region := int(store.metrics.highest(metrics.RESOLVED_TS_REGION))):
+            yield Match(
+                (),
+                f"the resolved timestamp of region {region} on {store.name} is {format_duration(gap_s)} old",
+                f"tikv-ctl --host {shlex.quote(store.address)} get-region-read-progress -r {region}",
+                "look for an old lock in this region, and ask the owner of its key whether the transaction still runs",
+                is_critical=False,
+            )
+
+
+RULES = (entry_too_large, hot_key, long_transaction, locks_left, resolved_ts_stuck)

@@ -1,0 +1,93 @@
+"""Rules for slow and hung disks."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from drillyard.health.findings import metrics
+from drillyard.health.findings.rule import (
+    UNRESPONSIVE,
+    Match,
+    format_duration,
+    list_briefly,
+    names_of,
+    rule,
+    suggest_moving_leaders,
+)
+from drillyard.health.findings.survey import SILENT_STATES, Survey, SurveyedMember
+
+SLOW_SCORE = 80  # PD's own threshold for a slow store
+PD_SLOW_S = 1.0  # etcd's own threshold for a slow fsync
+PD_HUNG_S = 8.0  # the PD leader saves its timestamp limit every 3 s
+MIN_APPENDS = 2  # a single slow fsync can happen on any disk
+CHECK_DISK = "check the disk and what else is using it (`iostat -x 1`)"
+
+
+def _describe_slow_store(store: SurveyedMember) -> str:
+    mean_s = store.metrics.mean_s(metrics.APPEND_LOG)
+    if mean_s > metrics.SLOW_S and store.metrics.count(metrics.APPEND_LOG) >= MIN_APPENDS:
+        return f"{store.name} takes {format_duration(mean_s)} to append to its Raft log"
+    is_slow = store.is_up and store.store.slow_score >= SLOW_SCORE
+    return f"{store.name} has a slow score of {store.store.slow_score}" if is_slow else ""
+
+
+@rule(
+    "slow-disk",
+    f"a store's Raft log appends take over {format_duration(metrics.SLOW_S)} on average, or its slow "
+    f"score is at least {SLOW_SCORE}",
+    explains=(*UNRESPONSIVE, "leaders-evicted"),
+)
+def slow_store_disk(survey: Survey) -> Iterator[Match]:
+    if slow := [store for store in survey.stores if _describe_slow_store(store)]:
+        yield Match(
+            names_of(slow),
+            list_briefly(map(_describe_slow_store, slow)),
+            slow[0].metrics_command(metrics.APPEND_LOG),
+            CHECK_DISK + suggest_moving_leaders(survey, slow),
+            is_critical=len(slow) > 1 or slow[0].store.leaders > 0,
+        )
+
+
+@rule("slow-disk", "a store that can reach PD sends no heartbeats and completes no Raft log append", UNRESPONSIVE)
+def hung_store_disk(survey: Survey) -> Iterator[Match]:
+    leader = survey.pd_leader
+    for store in survey.stores:
+        reaches_pd = leader is not None and store.round_trips_s.get(leader.name) is not None
+        is_stuck = store.metrics.seconds and not store.metrics.count(metrics.APPEND_LOG)
+        is_slow = store.metrics.highest(metrics.SLOW_SCORE) >= SLOW_SCORE  # rules out an idle store
+        if store.store.state in SILENT_STATES and reaches_pd and is_stuck and is_slow:
+            yield Match(
+                (store.name,),
+                f"{store.name} responds and can reach PD, but has stopped writing and is {store.store.state}",
+                store.metrics_command(metrics.APPEND_LOG),
+                "look for I/O errors on its host (`dmesg`), and ask the host's owner whether the volume will recover",
+            )
+
+
+@rule(
+    "slow-disk",
+    f"a PD member's fsync takes over {PD_SLOW_S:g} s on average, or the leader completes none in {PD_HUNG_S:g} s",
+    explains=(*UNRESPONSIVE, "clock-jump"),
+)
+def slow_pd_disk(survey: Survey) -> Iterator[Match]:
+    slow = [pd for pd in survey.pds if pd.metrics.mean_s(metrics.WAL_FSYNC) > PD_SLOW_S]
+    for pd in slow:
+        yield Match(
+            (pd.name,),
+            f"{pd.name} takes {format_duration(pd.metrics.mean_s(metrics.WAL_FSYNC))} for each fsync",
+            pd.metrics_command(metrics.WAL_FSYNC),
+            CHECK_DISK + suggest_moving_leaders(survey, slow),
+            is_critical=pd is survey.pd_leader or len(slow) > 1,
+        )
+    leader = survey.pd_leader
+    if leader and leader.metrics.seconds >= PD_HUNG_S and not leader.metrics.count(metrics.WAL_FSYNC):
+        yield Match(
+            (leader.name,),
+            f"the PD leader {leader.name} completed no fsync in {leader.metrics.seconds:.0f} s",
+            leader.metrics_command(metrics.WAL_FSYNC),
+            "look for I/O errors on its host (`dmesg`); a leader with a hung disk cannot hand over, so if all other "
+            "PD members are healthy, kill its process to force an election",
+        )
+
+
+RULES = (slow_store_disk, hung_store_disk, slow_pd_disk)

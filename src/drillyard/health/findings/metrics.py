@@ -1,0 +1,112 @@
+"""The metrics that the rules read, and their change between two scrapes."""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from drillyard.health.metric_scrapes import parse_samples
+
+APPEND_LOG = "tikv_raftstore_append_log_duration_seconds"
+APPLY_LOG = "tikv_raftstore_apply_log_duration_seconds"
+STORAGE_LATENCY = "tikv_storage_engine_async_request_duration_seconds"
+STORAGE_RESULTS = "tikv_storage_engine_async_request_total"
+COMMAND_STAGES = "tikv_scheduler_stage_total"
+PENDING_COMMANDS = "tikv_scheduler_contex_total"
+TOO_BUSY = "tikv_scheduler_too_busy_total"
+QUOTA_DELAY = "tikv_txn_command_throttle_time_total"
+THROTTLED_FLOW = "tikv_scheduler_throttle_flow"
+LEVEL_FILES = "tikv_engine_num_files_at_level"
+SLOW_SCORE = "tikv_raftstore_slow_score"
+CHANNEL_FULL = "tikv_channel_full_total"
+CRITICAL_ERRORS = "tikv_critical_error_total"
+PENDING_TASKS = "tikv_worker_pending_task_total"
+RESOLVED_TS_GAP = "tikv_resolved_ts_min_leader_resolved_ts_gap_millis"
+RESOLVED_TS_REGION = "tikv_resolved_ts_min_leader_resolved_ts_region"
+MEMORY, MEMORY_QUOTA = "process_resident_memory_bytes", "tikv_server_memory_quota_bytes"
+OPEN_FILES, MAX_OPEN_FILES = "process_open_fds", "process_max_fds"
+WAL_FSYNC = "etcd_disk_wal_fsync_duration_seconds"
+ETCD_SIZE, ETCD_QUOTA = "etcd_mvcc_db_total_size_in_bytes", "etcd_server_quota_backend_bytes"
+IS_ETCD_LEADER = "etcd_server_is_leader"
+
+WRITE, PREWRITE, FAILED = 'type="write"', 'type="prewrite"', 'stage="error"'
+TOO_LARGE = 'status="err_raft_entry_too_large"'
+SLOW_S = 0.1  # a healthy disk syncs in a few milliseconds
+
+_SERIES_BY_FAMILY = {  # family -> a label that its relevant series have
+    **dict.fromkeys((APPEND_LOG, APPLY_LOG, PENDING_COMMANDS, TOO_BUSY, QUOTA_DELAY, THROTTLED_FLOW), ""),
+    **dict.fromkeys((CHANNEL_FULL, CRITICAL_ERRORS, PENDING_TASKS, RESOLVED_TS_GAP, RESOLVED_TS_REGION), ""),
+    **dict.fromkeys((SLOW_SCORE, MEMORY, MEMORY_QUOTA, OPEN_FILES, MAX_OPEN_FILES), ""),
+    **dict.fromkeys((WAL_FSYNC, ETCD_SIZE, ETCD_QUOTA, IS_ETCD_LEADER), ""),
+    STORAGE_LATENCY: WRITE,
+    STORAGE_RESULTS: TOO_LARGE,
+    COMMAND_STAGES: PREWRITE,
+    LEVEL_FILES: 'level="0"',
+}
+_ERROR_COUNTERS = {TOO_BUSY: "", QUOTA_DELAY: "", CHANNEL_FULL: "", STORAGE_RESULTS: TOO_LARGE, COMMAND_STAGES: FAILED}
+_HISTOGRAMS = (APPEND_LOG, APPLY_LOG, STORAGE_LATENCY)
+_UPPER_BOUND = re.compile(r'\ble="([\d.]+)"')
+
+Samples = Mapping[str, Mapping[str, float]]  # metric name -> labels -> value
+
+
+def select_relevant_lines(page: bytes) -> str:
+    """Cut a metrics page down to the families that the rules read. A real store's page has about 10,000 lines."""
+    families = (one for one in page.split(b"# TYPE ") if one[: one.find(b" ")].decode("latin-1") in _SERIES_BY_FAMILY)
+    return b"".join(families).decode(errors="replace")
+
+
+def parse_metrics(text: str) -> Samples:
+    samples: dict[str, dict[str, float]] = defaultdict(dict)
+    for series, value in parse_samples(text, ""):
+        name, _, labels = series.partition("{")
+        family = name if name in _SERIES_BY_FAMILY else name.rpartition("_")[0]
+        if family in _SERIES_BY_FAMILY and _SERIES_BY_FAMILY[family] in labels:
+            samples[name][labels] = value
+    return dict(samples)
+
+
+def has_ever_struggled(samples: Samples) -> bool:
+    """True if the store has been slow or has rejected requests since it started.
+
+    Only then can a second scrape reveal a problem, so a cluster with a clean record is surveyed without waiting.
+    """
+    return any(any(_values(samples, name, label)) for name, label in _ERROR_COUNTERS.items()) or any(
+        has_slow_samples(samples, histogram, SLOW_S) for histogram in _HISTOGRAMS
+    )
+
+
+def has_slow_samples(samples: Samples, histogram: str, limit_s: float) -> bool:
+    buckets = samples.get(f"{histogram}_bucket", {}).items()
+    fast = (count for labels, count in buckets if (bound := _UPPER_BOUND.search(labels)) and float(bound[1]) <= limit_s)
+    return sum(_values(samples, f"{histogram}_count")) > max(fast, default=0)
+
+
+def _values(samples: Samples, name: str, label: str = "") -> list[float]:
+    return [value for labels, value in samples.get(name, {}).items() if label in labels]
+
+
+@dataclass(frozen=True, slots=True)
+class MetricWindow:
+    """Two scrapes of one member, `seconds` apart. A missing metric reads as 0."""
+
+    before: Samples
+    after: Samples
+    seconds: float = 0.0
+
+    def highest(self, name: str) -> float:
+        return max(_values(self.after, name), default=0.0)
+
+    def increase(self, name: str, label: str = "") -> float:
+        return max(0.0, sum(_values(self.after, name, label)) - sum(_values(self.before, name, label)))
+
+    def count(self, histogram: str) -> float:
+        return self.increase(f"{histogram}_count")
+
+    def mean_s(self, histogram: str) -> float:
+        return self.increase(f"{histogram}_sum") / count if (count := self.count(histogram)) else 0.0
+
+
+NO_METRICS = MetricWindow({}, {})

@@ -1,0 +1,145 @@
+"""Rules for stores that cannot keep up with their requests."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator
+
+from drillyard.health.findings import metrics
+from drillyard.health.findings.rule import (
+    UNRESPONSIVE,
+    Match,
+    format_duration,
+    list_briefly,
+    names_of,
+    rule,
+)
+from drillyard.health.findings.survey import Survey, SurveyedMember
+
+STALL_SETTING, DEFAULT_STALL_FILES = "storage.flow-control.l0-files-threshold", 20
+HOT_RATIO, MIN_HOT_BYTES = 4, 16 << 10
+MAX_QUEUE = 1000
+SLOW_WRITE_S, MIN_WRITES = 0.25, 3
+NEAR_LIMIT = 0.9
+
+
+def _describe_overload(store: SurveyedMember) -> str:
+    window = store.metrics
+    signs = {
+        "delays requests to stay within its quota": window.increase(metrics.QUOTA_DELAY),
+        "rejects requests as too busy": window.increase(metrics.TOO_BUSY),
+        "drops messages because a queue is full": window.increase(metrics.CHANNEL_FULL),
+        f"has over {MAX_QUEUE} commands pending": window.highest(metrics.PENDING_COMMANDS) > MAX_QUEUE,
+        f"has over {MAX_QUEUE} background tasks pending": window.highest(metrics.PENDING_TASKS) > MAX_QUEUE,
+        "is slow to apply its Raft log": _is_slow(store, metrics.APPLY_LOG),
+    }
+    return next((f"{store.name} {text}" for text, is_seen in signs.items() if is_seen), "")
+
+
+def _is_slow(store: SurveyedMember, histogram: str) -> bool:
+    return store.metrics.count(histogram) >= MIN_WRITES and store.metrics.mean_s(histogram) > SLOW_WRITE_S
+
+
+def is_under_pressure(store: SurveyedMember) -> bool:
+    return bool(_describe_overload(store)) or _is_slow(store, metrics.STORAGE_LATENCY)
+
+
+def _is_stalled(store: SurveyedMember) -> bool:
+    """Flow control holds the number of files near its limit, so a reading just below the limit counts too."""
+    limit = store.settings.get(STALL_SETTING) or DEFAULT_STALL_FILES
+    return (
+        store.metrics.highest(metrics.LEVEL_FILES) >= NEAR_LIMIT * limit
+        or store.metrics.highest(metrics.THROTTLED_FLOW) > 0
+    )
+
+
+@rule(
+    "write-stall",
+    f"flow control throttles a store, or its level-0 files reach {NEAR_LIMIT:.0%} of {STALL_SETTING}",
+    explains=(*UNRESPONSIVE, "hot-region", "hot-key"),
+)
+def write_stall(survey: Survey) -> Iterator[Match]:
+    if stalled := [store for store in survey.stores if _is_stalled(store)]:
+        files = max(store.metrics.highest(metrics.LEVEL_FILES) for store in stalled)
+        yield Match(
+            names_of(stalled),
+            f"compaction is behind on {list_briefly(names_of(stalled))}, with {files:.0f} files at level 0",
+            stalled[0].metrics_command(metrics.LEVEL_FILES),
+            "if the disks have bandwidth to spare, raise `rocksdb.rate-bytes-per-sec` or "
+            "`rocksdb.max-background-jobs`; otherwise add stores",
+        )
+
+
+@rule(
+    "hot-region",
+    f"a region on an overloaded or slow store has {HOT_RATIO} times the traffic of the next busiest regions together",
+    explains=("store-overloaded", "slow-requests"),
+)
+def hot_region(survey: Survey) -> Iterator[Match]:
+    busy = {one.store.store_id: one.name for one in survey.stores if is_under_pressure(one)}
+    for kind, regions in survey.traffic.items():
+        if len(regions) < 2 or (hot := regions[0]).leader_store_id not in busy:
+            continue
+        if hot.size >= max(MIN_HOT_BYTES, HOT_RATIO * sum(other.size for other in regions[1:])):
+            store, share = busy[hot.leader_store_id], hot.size / sum(region.size for region in regions)
+            yield Match(
+                (store,),
+                f"region {hot.region_id} on {store} gets {share:.0%} of the busiest regions' {kind}s",
+                survey.pd_ctl(f"region top{kind}"),
+                f"{survey.act('split-region', region=hot.region_id)}, then spread the halves over different stores",
+            )
+            return
+
+
+@rule(
+    "store-overloaded", f"a store delays, rejects or drops requests, or has over {MAX_QUEUE} queued", ("slow-requests",)
+)
+def store_overloaded(survey: Survey) -> Iterator[Match]:
+    if busy := [store for store in survey.stores if _describe_overload(store)]:
+        yield Match(
+            names_of(busy),
+            list_briefly(map(_describe_overload, busy)),
+            busy[0].metrics_command("-E 'throttle_time|too_busy|channel_full|contex_total|pending_task|apply_log'"),
+            f"find the source of the load (`{survey.pd_ctl('hot write')}`), and check the host's CPU usage",
+        )
+
+
+@rule("slow-requests", f"a store's writes take over {format_duration(SLOW_WRITE_S)} on average")
+def slow_requests(survey: Survey) -> Iterator[Match]:
+    if slow := [store for store in survey.stores if _is_slow(store, metrics.STORAGE_LATENCY)]:
+        worst_s = max(store.metrics.mean_s(metrics.STORAGE_LATENCY) for store in slow)
+        yield Match(
+            (),  # a leader waits for its followers, so the fault may be on any store
+            f"writes take up to {format_duration(worst_s)} on {list_briefly(names_of(slow))}",
+            slow[0].metrics_command(metrics.STORAGE_LATENCY),
+            "check the CPU, disks and network of these stores and of their followers",
+        )
+
+
+@rule("near-limit", f"a member uses over {NEAR_LIMIT:.0%} of its memory or open file limit")
+def near_limit(survey: Survey) -> Iterator[Match]:
+    for resource, used, limit, fix in (
+        ("memory", metrics.MEMORY, metrics.MEMORY_QUOTA, "add memory, or lower `storage.block-cache.capacity`"),
+        ("open file", metrics.OPEN_FILES, metrics.MAX_OPEN_FILES, "look for leaked connections, or raise the limit"),
+    ):
+        shares = {
+            one.name: one.metrics.highest(used) / (one.metrics.highest(limit) or math.inf) for one in survey.members
+        }
+        if near := [one for one in survey.members if shares[one.name] > NEAR_LIMIT]:
+            uses = (f"{name} uses {shares[name]:.0%} of its {resource} limit" for name in names_of(near))
+            yield Match(names_of(near), list_briefly(uses), near[0].metrics_command(used), fix, is_critical=False)
+
+
+@rule("critical-error", "a store has counted a critical error since it started", data="unknown")
+def critical_error(survey: Survey) -> Iterator[Match]:
+    if stores := [store for store in survey.stores if store.metrics.highest(metrics.CRITICAL_ERRORS)]:
+        yield Match(
+            names_of(stores),
+            f"{list_briefly(names_of(stores))} counted a critical error",
+            stores[0].metrics_command(metrics.CRITICAL_ERRORS),
+            "look up the error's type in the metric, and search the store's log for it",
+            is_critical=any(store.metrics.increase(metrics.CRITICAL_ERRORS) for store in stores),
+        )
+
+
+RULES = (write_stall, hot_region, store_overloaded, slow_requests, near_limit, critical_error)

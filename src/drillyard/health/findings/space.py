@@ -1,0 +1,100 @@
+"""Rules for disk space, garbage collection and PD's storage quota."""
+
+from __future__ import annotations
+
+import math
+import shlex
+from collections.abc import Iterator
+
+from drillyard.health.findings import metrics
+from drillyard.health.findings.rule import (
+    UNRESPONSIVE,
+    Match,
+    format_duration,
+    list_briefly,
+    names_of,
+    rule,
+)
+from drillyard.health.findings.survey import Survey
+
+# Fractions of a store's capacity. If the store itself uses little, GC cannot be what fills the disk.
+LOW_FREE, MIN_USED = 0.3, 0.1
+HOUR_S, DAY_S = 3600, 86_400
+ETCD_WARNING, ETCD_FULL = 0.8, 0.95  # fractions of etcd's quota
+
+
+def _is_filling_up(survey: Survey) -> bool:
+    return any(one.store.free < LOW_FREE and one.store.used > MIN_USED for one in survey.stores)
+
+
+@rule("pd-quota-full", f"PD's etcd uses over {ETCD_WARNING:.0%} of its quota", UNRESPONSIVE)
+def etcd_quota(survey: Survey) -> Iterator[Match]:
+    for pd in sorted(survey.pds, key=lambda pd: -pd.metrics.highest(metrics.ETCD_SIZE))[:1]:
+        share = pd.metrics.highest(metrics.ETCD_SIZE) / (pd.metrics.highest(metrics.ETCD_QUOTA) or math.inf)
+        if share > ETCD_WARNING:
+            yield Match(
+                (),
+                f"PD's etcd uses {share:.0%} of its quota",
+                f"etcdctl --endpoints {shlex.quote(pd.url)} endpoint status",
+                f"find the client that is filling etcd ({survey.act('etcd-status', member=pd.name)}) and ask its owner "
+                "to stop it; then compact etcd, defragment one PD member at a time, and disarm the alarm",
+                is_critical=share > ETCD_FULL,
+            )
+
+
+@rule(
+    "safe-point-held",
+    f"a service's GC safe point is over two days old, or over an hour while a store has under {LOW_FREE:.0%} free",
+    explains=("gc-off",),
+)
+def safe_point_held(survey: Survey) -> Iterator[Match]:
+    limit_s = HOUR_S if _is_filling_up(survey) else 2 * DAY_S
+    for service, age_s in survey.safe_point_ages_s.items():
+        if age_s > limit_s:
+            yield Match(
+                (service,),
+                f"{service} has blocked GC for {age_s / HOUR_S:.0f} h",
+                survey.pd_ctl("service-gc-safepoint"),
+                "ask the service's owner to resume or remove it; a paused backup or changefeed needs its safe point "
+                "even though it does not renew it",
+                is_critical=False,
+            )
+
+
+@rule(
+    "gc-off",
+    f"the GC safe point is over a day old while a store has under {LOW_FREE:.0%} free, or over a week under TiDB",
+)
+def gc_off(survey: Survey) -> Iterator[Match]:
+    age_s = survey.gc_age_s or 0
+    if not ((_is_filling_up(survey) and age_s > DAY_S) or (survey.is_tidb and 7 * DAY_S < age_s < math.inf)):
+        return
+    if survey.is_tidb:
+        fix = "TiDB runs GC here: check that it is running, and its variables `tidb_gc_enable` and `tidb_gc_life_time`"
+    else:
+        fix = (
+            "ask the applications' owners how far back they read; then run the action run-gc with that time as "
+            "keep_s, and compact one store at a time"
+        )
+    state = "has never advanced" if math.isinf(age_s) else f"is {format_duration(age_s)} old"
+    measured = f"the GC safe point {state}, so old versions take up disk space"
+    yield Match((), measured, survey.pd_ctl("service-gc-safepoint"), fix, is_critical=False)
+
+
+@rule("low-space", "a store has under 20% free, so PD places no replicas on it")
+def low_space(survey: Survey) -> Iterator[Match]:
+    if low := [one for one in survey.stores if one.is_up and one.store.is_low_on_space]:
+        is_own_data = any(one.store.used > (1 - one.store.free) / 2 for one in low)
+        yield Match(
+            names_of(low),
+            list_briefly(
+                f"{one.name} has {one.store.free:.0%} free and uses {one.store.used:.0%} itself" for one in low
+            ),
+            survey.pd_ctl("store"),
+            f"{'find' if is_own_data else 'look for old logs and other files outside the data directory, and for'} "
+            f"the application that writes the most (`{survey.pd_ctl('hot write')}`); then add disk space or a store",
+            is_critical=survey.short_regions > 0,
+        )
+
+
+RULES = (etcd_quota, safe_point_held, gc_off, low_space)

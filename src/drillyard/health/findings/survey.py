@@ -1,0 +1,134 @@
+"""`Survey`, the input to the rules: everything that an operator could read about a cluster.
+
+A fact that could not be read keeps its default value, and no default triggers a rule.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any
+
+from drillyard.health.causes.cause import Cause
+from drillyard.health.findings.metrics import IS_ETCD_LEADER, NO_METRICS, MetricWindow
+from drillyard.model.topology import Role
+
+SILENT_STATES = ("Disconnected", "Down")
+
+
+@dataclass(frozen=True, slots=True)
+class StoreRecord:
+    """What PD reports about a store. `used` and `free` are fractions of the capacity."""
+
+    store_id: int = 0
+    state: str = ""
+    labels: Mapping[str, str] = field(default_factory=dict)
+    leaders: int = 0
+    leader_weight: float = 1.0
+    region_weight: float = 1.0
+    slow_score: int = 1
+    used: float = 0.0
+    free: float = 1.0
+    is_low_on_space: bool = False
+    is_evicted: bool = False  # its leaders were evicted on request, not automatically by PD
+
+
+@dataclass(frozen=True, slots=True)
+class HostFacts:
+    """What a member's host shows. None of it is known on an attached cluster."""
+
+    is_down: bool = False
+    rejected_store_id: int | None = None  # PD refused to register this ID at the member's address
+    other_data_dirs: tuple[str, ...] = ()  # non-empty directories that may hold the member's old data
+    is_loading: bool = False  # according to its log, the store is still loading its regions
+
+
+@dataclass(frozen=True, slots=True)
+class SurveyedMember:
+    name: str
+    role: Role = Role.TIKV
+    address: str = ""
+    url: str = ""  # of its HTTP API
+    is_active: bool = True  # running and not paused
+    version: str = ""
+    store: StoreRecord = StoreRecord()
+    host: HostFacts = HostFacts()
+    metrics: MetricWindow = NO_METRICS
+    settings: Mapping[str, Any] = field(default_factory=dict)
+    clock_offset_s: float | None = None  # from this machine's clock
+    # To other members, and to this machine under the name "clients". None means that there was no response.
+    round_trips_s: Mapping[str, float | None] = field(default_factory=dict)
+
+    @property
+    def is_up(self) -> bool:
+        return self.is_active and self.store.state == "Up"
+
+    def metrics_command(self, metric: str) -> str:
+        return f"curl -s {shlex.quote(f'{self.url}/metrics')} | grep {metric}"
+
+
+@dataclass(frozen=True, slots=True)
+class SurveyedTransaction:
+    age_s: float
+    ttl_s: float  # of the primary lock, counted from the transaction's start
+    is_renewed: bool  # the client has extended the TTL
+
+
+@dataclass(frozen=True, slots=True)
+class SurveyedJob:
+    """An application's results over the last 30 s."""
+
+    name: str
+    succeeded: int = 0
+    failed: int = 0
+    latest_error: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class RegionTraffic:
+    region_id: int
+    size: int  # bytes since the region's previous heartbeat
+    leader_store_id: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class Survey:
+    members: tuple[SurveyedMember, ...] = ()
+    failed_check: str = ""
+    check_causes: tuple[Cause, ...] = ()  # why the health check failed, and why each member exited
+    settings: Mapping[str, Any] = field(default_factory=dict)  # PD's settings by dotted name
+    schedulers: Mapping[str, bool] | None = None  # name -> whether it is paused
+    short_regions: int = 0  # regions with a missing or down replica
+    small_regions: int = 0
+    traffic: Mapping[str, tuple[RegionTraffic, ...]] = field(default_factory=dict)  # "write", "read" -> busiest first
+    gc_age_s: float | None = None  # of the GC safe point; infinite if it has never advanced
+    safe_point_ages_s: Mapping[str, float] = field(default_factory=dict)  # by service
+    timestamps_ahead_s: float = 0.0  # of this machine's clock
+    transactions: tuple[SurveyedTransaction, ...] = ()
+    jobs: tuple[SurveyedJob, ...] = ()
+    is_attached: bool = False
+    is_tidb: bool = False
+    option: str = ""  # selects this cluster in a command, such as " --name prod"
+
+    @property
+    def stores(self) -> list[SurveyedMember]:
+        return [member for member in self.members if member.role is Role.TIKV]
+
+    @property
+    def pds(self) -> list[SurveyedMember]:
+        return [member for member in self.members if member.role is Role.PD]
+
+    @property
+    def pd_leader(self) -> SurveyedMember | None:
+        """The leader of PD's etcd, which is known even while PD cannot serve."""
+        return next((pd for pd in self.pds if pd.metrics.highest(IS_ETCD_LEADER)), None)
+
+    def pd_ctl(self, arguments: str) -> str:
+        url = next((pd.url for pd in sorted(self.pds, key=lambda pd: not pd.is_active)), "")
+        return f"pd-ctl -u {shlex.quote(url)} {arguments}"
+
+    def act(self, action: str, *flags: str, **arguments: object) -> str:
+        """Format a `drillyard act` command. Values come from the cluster, so they are quoted for the shell."""
+        words = (f"{name}={shlex.quote(str(value))}" for name, value in arguments.items())
+        return f"`{' '.join(('drillyard act', action, *words, *flags))}{self.option}`"

@@ -1,0 +1,1 @@
+"""Collects the `Survey` that the rules in `health/findings/` read."""

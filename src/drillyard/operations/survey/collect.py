@@ -1,0 +1,121 @@
+"""Take a survey: read PD and every member, then watch the suspicious members for a few seconds."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from dataclasses import replace
+
+from drillyard.health.checks import HealthCheck
+from drillyard.health.findings import metrics
+from drillyard.health.findings.disks import PD_HUNG_S, PD_SLOW_S
+from drillyard.health.findings.metrics import MetricWindow
+from drillyard.health.findings.overload import is_under_pressure
+from drillyard.health.findings.survey import SILENT_STATES, Survey, SurveyedJob, SurveyedMember
+from drillyard.model.topology import Role
+from drillyard.operations.survey.pd_state import add_pd_state, read_traffic
+from drillyard.operations.survey.source import SurveySource, or_none
+
+WINDOW_S = 2.0
+MAX_CONCURRENT_MEMBERS = 32  # bounds the memory for metrics pages, which take a megabyte each
+PEERS_PER_STORE = 2  # the number of all links grows quadratically, so each store tests only the next few
+LINK_TIMEOUT_S = 8.0
+
+
+async def take_survey(source: SurveySource, known: Survey) -> Survey:
+    """Complete a survey that has only the members and the results of the health checks."""
+    return await _Surveyor(source).run(known)
+
+
+class _Surveyor:
+    def __init__(self, source: SurveySource) -> None:
+        self._source = source
+        self._slots = asyncio.Semaphore(MAX_CONCURRENT_MEMBERS)
+        self._time = asyncio.get_running_loop().time
+        self._first_scrape_at: dict[str, float] = {}
+
+    async def run(self, survey: Survey) -> Survey:
+        source = self._source
+        survey, scraped = await asyncio.gather(
+            add_pd_state(source, survey), asyncio.gather(*map(self._scrape_first, survey.members))
+        )
+        members = zip(survey.members, scraped, strict=True)
+        survey = replace(
+            survey,
+            members=tuple(replace(one, metrics=window, clock_offset_s=offset_s) for one, (window, offset_s) in members),
+        )
+        peers = _choose_peers(survey)
+        inspected, ahead_s, transactions, jobs = await asyncio.gather(
+            asyncio.gather(*(self._inspect(survey, one, peers.get(one.name, [])) for one in survey.members)),
+            or_none(self._read_timestamp_skew(survey)),
+            or_none(source.transactions(), LINK_TIMEOUT_S),
+            or_none(self._read_jobs()),
+        )
+        traffic = await or_none(read_traffic(source)) if any(map(is_under_pressure, inspected)) else None
+        return replace(
+            survey,
+            members=tuple(inspected),
+            timestamps_ahead_s=ahead_s or 0.0,
+            transactions=transactions or (),
+            jobs=jobs or (),
+            traffic=traffic or {},
+        )
+
+    async def _scrape(self, member: SurveyedMember) -> tuple[metrics.Samples, float | None]:
+        async with self._slots:
+            text, offset_s = await or_none(self._source.metrics(member.name)) or ("", None)
+        return metrics.parse_metrics(text), offset_s
+
+    async def _scrape_first(self, member: SurveyedMember) -> tuple[MetricWindow, float | None]:
+        samples, offset_s = await self._scrape(member) if member.is_active else ({}, None)
+        self._first_scrape_at[member.name] = self._time()
+        return MetricWindow(samples, samples), offset_s
+
+    async def _inspect(self, survey: Survey, member: SurveyedMember, peers: list[str]) -> SurveyedMember:
+        if not member.is_active:
+            return member
+        async with self._slots:
+            trips, settings = await asyncio.gather(
+                or_none(self._source.round_trips(member.name, peers), LINK_TIMEOUT_S),
+                or_none(self._source.settings(member.name)),
+            )
+        member = replace(member, round_trips_s=trips or {}, settings=settings or {})
+        began = self._first_scrape_at[member.name]
+        while member.metrics.before and _needs_another_scrape(survey, member):
+            await asyncio.sleep(began + member.metrics.seconds + WINDOW_S - self._time())
+            samples, _ = await self._scrape(member)
+            if not samples:
+                break
+            member = replace(member, metrics=MetricWindow(member.metrics.before, samples, self._time() - began))
+        return member
+
+    async def _read_timestamp_skew(self, survey: Survey) -> float | None:
+        return await self._source.timestamps_ahead_s(survey.pd_leader.name) if survey.pd_leader else None
+
+    async def _read_jobs(self) -> tuple[SurveyedJob, ...]:
+        return tuple(
+            SurveyedJob(job["name"], recent["succeeded"], recent["failed"], job["latest_errors"][-1]["error"])
+            for job in await self._source.jobs()
+            if (recent := job.get("last_30_s")) and job["latest_errors"] and job["state"] == "running"
+            # If timestamp requests fail, the job's other errors are not its own fault.
+            if not any(calls["failed"] for calls in recent.get("timestamp_calls", {}).values())
+        )
+
+
+def _choose_peers(survey: Survey) -> Mapping[str, list[str]]:
+    """Return the members to which each store measures round trips: the next stores in the list, and the PD leader."""
+    names = [store.name for store in survey.stores if store.is_active]
+    leader = [survey.pd_leader.name] if survey.pd_leader else []
+    return {name: [*names[at + 1 :], *names[:at]][:PEERS_PER_STORE] + leader for at, name in enumerate(names)}
+
+
+def _needs_another_scrape(survey: Survey, member: SurveyedMember) -> bool:
+    window = member.metrics
+    if member.role is Role.TIKV:
+        return not window.seconds and (metrics.has_ever_struggled(window.before) or member.store.state in SILENT_STATES)
+    # PD syncs only every few seconds, so wait for its next fsync.
+    is_failing = survey.failed_check in (HealthCheck.PD_QUORUM, HealthCheck.TIMESTAMPS)
+    is_suspect = (is_failing and window.highest(metrics.IS_ETCD_LEADER) > 0) or metrics.has_slow_samples(
+        window.before, metrics.WAL_FSYNC, PD_SLOW_S
+    )
+    return is_suspect and not window.count(metrics.WAL_FSYNC) and window.seconds < PD_HUNG_S

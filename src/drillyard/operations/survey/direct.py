@@ -1,0 +1,103 @@
+"""Answer a survey's queries by connecting to the cluster."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from contextlib import closing
+from email.utils import parsedate_to_datetime
+from typing import Any
+
+from drillyard.access import ClusterAccess
+from drillyard.clients.old_locks import find_old_locks
+from drillyard.clients.pd import create_channel
+from drillyard.clients.timestamps import physical_ms
+from drillyard.health.findings.applications import OLD_TRANSACTION_S
+from drillyard.health.findings.metrics import select_relevant_lines
+from drillyard.health.findings.network import SLOW_LINK_S
+from drillyard.health.findings.survey import SurveyedTransaction
+from drillyard.inputs.documents import dotted_items
+from drillyard.model.links import CLIENTS
+from drillyard.model.topology import Role
+from drillyard.operations.applications import list_jobs
+from drillyard.operations.pd_members import timestamp_skew_s
+from drillyard.operations.survey.source import QUERY_TIMEOUT_S
+from drillyard.probes.links import measure_round_trip
+from drillyard.wire.rpc import Channel
+
+MAX_LOCK_SCAN_REGIONS = 128  # a lock scan visits every region
+ROUND_TRIP_ATTEMPTS = 3  # the first attempt includes connecting, and any of them may have to wait for a CPU
+
+
+class DirectSource:
+    """A `SurveySource` for a connected cluster."""
+
+    def __init__(self, cluster: ClusterAccess) -> None:
+        self._cluster = cluster
+        self._members = {member.name: member for member in cluster.deployment.members}
+
+    def now(self) -> float:
+        return self._cluster.clock.now()
+
+    async def pd_get(self, path: str) -> Any:
+        if path.startswith("/regions"):  # too expensive to send through every PD member at once
+            return await self._cluster.pd.request_once("GET", path)
+        return await self._cluster.pd.read_from_any_member(path)
+
+    async def count_regions(self, check: str) -> int:
+        return (await self._cluster.pd.count_regions_in_check(check, 0)).count
+
+    async def metrics(self, member: str) -> tuple[str, float | None]:
+        began = self.now()
+        response = await self._cluster.ask(self._members[member], "GET", "/metrics")
+        date = response.header("date")
+        offset_s = parsedate_to_datetime(date).timestamp() - (began + self.now()) / 2 if date else None
+        return select_relevant_lines(response.body), offset_s
+
+    async def settings(self, member: str) -> Mapping[str, Any]:
+        if (target := self._members[member]).role is Role.PD:
+            return dict(dotted_items(await self._cluster.own_pd_config(target, QUERY_TIMEOUT_S)))
+        return dict(dotted_items((await self._cluster.ask(target, "GET", "/config")).json_or_raise()))
+
+    async def round_trips(self, member: str, peers: Sequence[str]) -> Mapping[str, float | None]:
+        """The store forwards a call to each peer, and the time to reach the store itself is subtracted."""
+        with closing(create_channel(self._members[member].address, self._cluster.resolve_address)) as channel:
+            if (near_s := await self._best_round_trip(channel, member, None)) is None:
+                return {CLIENTS: None}
+            times = await asyncio.gather(*(self._best_round_trip(channel, peer, near_s) for peer in peers))
+        return {CLIENTS: near_s, **dict(zip(peers, times, strict=True))}
+
+    async def _best_round_trip(self, channel: Channel, target: str, forwarder_s: float | None) -> float | None:
+        times: list[float] = []
+        for _ in range(ROUND_TRIP_ATTEMPTS):
+            took_s = await measure_round_trip(
+                channel, self._members[target], QUERY_TIMEOUT_S, is_forwarded=forwarder_s is not None, is_whole=False
+            )
+            if took_s is not None:
+                times.append(max(0.0, took_s - (forwarder_s or 0.0)))
+            if took_s is None or times[-1] < SLOW_LINK_S:
+                break
+        return min(times, default=None)
+
+    async def timestamps_ahead_s(self, pd_leader: str) -> float | None:
+        return await timestamp_skew_s(self._cluster, self._members[pd_leader])
+
+    async def transactions(self) -> tuple[SurveyedTransaction, ...]:
+        if not all(member.running and not member.paused for member in self._members.values()):
+            return ()
+        async with asyncio.timeout(QUERY_TIMEOUT_S), self._cluster.txn_client(QUERY_TIMEOUT_S) as client:
+            if await self._cluster.pd.region_count() > MAX_LOCK_SCAN_REGIONS:
+                return ()
+            locks = await find_old_locks(client, OLD_TRANSACTION_S)
+            now_ms = physical_ms(await client.timestamps.get(client.new_deadline()))
+        ttls: dict[int, set[float]] = defaultdict(set)
+        for lock in locks:
+            ttls[lock.lock_version].add(lock.lock_ttl / 1000)
+        return tuple(  # a client extends only the primary lock's TTL
+            SurveyedTransaction((now_ms - physical_ms(start)) / 1000, max(own), is_renewed=len(own) > 1)
+            for start, own in ttls.items()
+        )
+
+    async def jobs(self) -> Sequence[Mapping[str, Any]]:
+        return await list_jobs(self._cluster)

@@ -1,0 +1,113 @@
+"""Read PD's part of a survey: stores, settings, schedulers, safe points and region statistics."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Collection
+from dataclasses import replace
+from typing import Any
+
+from drillyard.clients import response_parsing
+from drillyard.clients.pd_api import EVICTION
+from drillyard.clients.timestamps import physical_ms
+from drillyard.health.findings.scheduling import is_merging_off
+from drillyard.health.findings.survey import RegionTraffic, StoreRecord, Survey, SurveyedMember
+from drillyard.inputs.documents import dotted_items
+from drillyard.model.observation import ObservedStore, store_at
+from drillyard.operations.survey.source import SurveySource, or_none
+
+BUSIEST_REGIONS = 16
+
+
+async def add_pd_state(source: SurveySource, survey: Survey) -> Survey:
+    stores, versions, settings, scheduling, gc, short = await asyncio.gather(
+        or_none(_read_stores(source)),
+        or_none(_read_pd_versions(source)),
+        or_none(_read_settings(source)),
+        or_none(_read_schedulers(source)),
+        or_none(_read_safe_points(source)),
+        or_none(_count_short_regions(source)),
+    )
+    (schedulers, evicted), (gc_age_s, services) = scheduling or (None, ()), gc or (None, {})
+    small = await or_none(source.count_regions("empty-region")) if is_merging_off(settings or {}) else 0
+    members = (replace(member, version=(versions or {}).get(member.name, "")) for member in survey.members)
+    return replace(
+        survey,
+        members=tuple(_add_store(member, stores or {}, evicted) for member in members),
+        settings=settings or {},
+        schedulers=schedulers,
+        gc_age_s=gc_age_s,
+        safe_point_ages_s=services,
+        short_regions=short or 0,
+        small_regions=small or 0,
+    )
+
+
+async def read_traffic(source: SurveySource) -> dict[str, tuple[RegionTraffic, ...]]:
+    """Return the busiest regions. PD visits every region for this, so call it only if a store is under pressure."""
+    traffic = {}
+    for kind, field in (("write", "written_bytes"), ("read", "read_bytes")):
+        regions = (await source.pd_get(f"/regions/{kind}flow?limit={BUSIEST_REGIONS}"))["regions"]
+        traffic[kind] = tuple(
+            RegionTraffic(int(one["id"]), int(one.get(field, 0)), one.get("leader", {}).get("store_id", 0))
+            for one in regions
+        )
+    return traffic
+
+
+def _add_store(
+    member: SurveyedMember, stores: dict[ObservedStore, StoreRecord], evicted: Collection[int]
+) -> SurveyedMember:
+    if (store := store_at(stores, member.address)) is None:
+        return member
+    return replace(member, version=store.version, store=replace(stores[store], is_evicted=store.store_id in evicted))
+
+
+async def _read_stores(source: SurveySource) -> dict[ObservedStore, StoreRecord]:
+    records = {}
+    for entry in (await source.pd_get("/stores?state=0&state=1&state=2"))["stores"]:
+        store, status = response_parsing.parse_store(entry), entry["status"]
+        records[store] = StoreRecord(
+            store_id=store.store_id,
+            state=store.state,
+            labels={label["key"]: label["value"] for label in entry["store"].get("labels") or ()},
+            leaders=store.leader_count,
+            leader_weight=float(status.get("leader_weight", 1)),
+            region_weight=float(status.get("region_weight", 1)),
+            slow_score=int(status.get("slow_score", 1)),
+            used=response_parsing.parse_size(status.get("used_size")) / (store.capacity or math.inf),
+            free=store.available / store.capacity if store.capacity else 1.0,
+            is_low_on_space=store.is_low_on_space,
+        )
+    return records
+
+
+async def _read_pd_versions(source: SurveySource) -> dict[str, str]:
+    return {one["name"]: one.get("binary_version", "") for one in (await source.pd_get("/members"))["members"]}
+
+
+async def _read_settings(source: SurveySource) -> dict[str, Any]:
+    return dict(dotted_items(await source.pd_get("/config")))
+
+
+async def _read_schedulers(source: SurveySource) -> tuple[dict[str, bool], Collection[int]]:
+    """Return whether each scheduler is paused, and the IDs of the stores whose leaders are evicted."""
+    names, paused = await source.pd_get("/schedulers") or (), await source.pd_get("/schedulers?status=paused") or ()
+    eviction = await source.pd_get(f"/scheduler-config/{EVICTION}/list") if EVICTION in names else {}
+    return {name: name in paused for name in names}, [int(store) for store in eviction.get("store-id-ranges") or ()]
+
+
+async def _read_safe_points(source: SurveySource) -> tuple[float, dict[str, float]]:
+    """Return the age of the GC safe point, and the age of each service's safe point."""
+    found, now = await source.pd_get("/gc/safepoint"), source.now()
+    services = {
+        service["service_id"]: now - physical_ms(service["safe_point"]) / 1000
+        for service in found.get("service_gc_safe_points") or ()
+        if service["service_id"] != "gc_worker" and service["expired_at"] > now
+    }
+    return now - physical_ms(found["gc_safe_point"]) / 1000 if found["gc_safe_point"] else math.inf, services
+
+
+async def _count_short_regions(source: SurveySource) -> int:
+    return await source.count_regions("miss-peer") or await source.count_regions("down-peer")

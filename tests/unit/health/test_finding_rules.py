@@ -1,0 +1,203 @@
+"""Each rule fires on its own evidence, and stays silent on a similar healthy cluster."""
+
+import math
+import re
+import shlex
+from dataclasses import replace
+
+import pytest
+
+from drillyard.health.causes.catalogue import ALL_CAUSES
+from drillyard.health.causes.cause import Cause
+from drillyard.health.findings import metrics
+from drillyard.health.findings.finding import Severity
+from drillyard.health.findings.metrics import MetricWindow, parse_metrics
+from drillyard.health.findings.rules import RULES, find_all
+from drillyard.health.findings.survey import (
+    HostFacts,
+    RegionTraffic,
+    StoreRecord,
+    Survey,
+    SurveyedJob,
+    SurveyedMember,
+    SurveyedTransaction,
+)
+from drillyard.model.topology import Role
+
+SETTINGS = {"replication.max-replicas": 3, "replication.location-labels": "", "replication.isolation-level": ""}
+ISOLATED = {"replication.location-labels": "zone", "replication.isolation-level": "zone"}
+FILLING = {"free": 0.25, "used": 0.5}
+SILENT = {"state": "Disconnected"}
+THROTTLED = f"{metrics.QUOTA_DELAY} 5"
+
+
+def window(text, seconds=2):
+    return MetricWindow({}, parse_metrics(text), seconds)
+
+
+def survey(store=None, page="", *, member=None, pd_page="", pd_s=2, config=None, zones="", size=4, **more):
+    """A healthy cluster. `store`, `page` and `member` change its last store, and `pd_page` its PD leader."""
+    stores = [
+        SurveyedMember(
+            f"tikv{n}",
+            version="8.5.5",
+            store=StoreRecord(n + 1, "Up", {"zone": zones[n]} if zones else {}, leaders=4),
+            settings={"gc.batch-keys": 512, "storage.data-dir": f"/data/{n}"},
+            clock_offset_s=60,
+            round_trips_s={"clients": 0.2, "pd0": 0.001},
+        )
+        for n in range(size)
+    ]
+    last = stores.pop()
+    stores.append(replace(last, store=replace(last.store, **store or {}), metrics=window(page), **member or {}))
+    leader = SurveyedMember("pd0", Role.PD, metrics=window(f"{metrics.IS_ETCD_LEADER} 1\n{pd_page}", pd_s))
+    return Survey((leader, *stores), settings=SETTINGS | (config or {}), **more)
+
+
+def took(histogram, mean_s, count=5, labels=""):
+    return f"{histogram}_sum{labels} {mean_s * count}\n{histogram}_count{labels} {count}"
+
+
+def trips(store=None, **times):
+    return survey(store, member={"round_trips_s": times})
+
+
+def host(**facts):
+    return survey(member={"host": HostFacts(**facts)})
+
+
+def failed(name, *members):
+    return Cause(name, "text", "data", "fix", members)
+
+
+def locked(ttl_s, is_renewed):
+    return survey(transactions=(SurveyedTransaction(40, ttl_s, is_renewed),))
+
+
+def prewrites(errors):
+    counts = {"new": 100, "error": errors}
+    return "\n".join(f'{metrics.COMMAND_STAGES}{{stage="{s}",type="prewrite"}} {n}' for s, n in counts.items())
+
+
+def traffic(store_id):
+    return {"write": (RegionTraffic(2, 900_000, store_id), *(RegionTraffic(n, 1000) for n in range(3, 18)))}
+
+
+def pair(build, faulty, healthy):
+    return build(faulty), build(healthy)
+
+
+def pages(template, faulty, healthy):
+    return survey(page=f"{template} {faulty}"), survey(page=f"{template} {healthy}")
+
+
+CASES = {  # rule -> (a survey that triggers it, a similar one that does not)
+    "host_down": (host(is_down=True), host()),
+    "wrong_data_dir": pair(lambda n: host(rejected_store_id=n, other_data_dirs=("old",)), 99, None),
+    "data_lost": pair(lambda n: host(rejected_store_id=n), 99, 1),
+    "pd_started_empty": pair(
+        lambda n: survey(check_causes=tuple(failed("cluster-id-mismatch", f"tikv{i}") for i in range(n))), 3, 0
+    ),
+    "retired_store": pair(lambda state: survey({"state": state}, member={"is_active": False}), "Tombstone", "Offline"),
+    "loading_store": (host(is_loading=True), host()),
+    "etcd_quota": pair(lambda size: survey(pd_page=f"{metrics.ETCD_QUOTA} 100\n{metrics.ETCD_SIZE} {size}"), 81, 79),
+    "safe_point_held": pair(lambda store: survey(store, safe_point_ages_s={"feed": 7200}, gc_age_s=1e6), FILLING, {}),
+    "gc_off": pair(lambda store: survey(store, gc_age_s=math.inf), FILLING, {"free": 0.1}),
+    "low_space": pair(lambda is_low: survey({"free": 0.1, "is_low_on_space": is_low}), True, False),
+    "cut_from_clients": (trips(clients=None, tikv0=0.001), trips(clients=None)),
+    "cut_from_pd": (trips(SILENT, pd0=None), trips(pd0=None)),
+    "slow_between_members": (trips(tikv0=0.3, tikv1=0.3), trips(tikv0=0.3, tikv1=0.001)),
+    "slow_from_clients": (trips(clients=0.35), trips(clients=0.25)),
+    "slow_store_disk": pair(lambda count: survey(page=took(metrics.APPEND_LOG, 0.5, count)), 3, 1),
+    "hung_store_disk": pair(lambda score: survey(SILENT, f"{metrics.SLOW_SCORE} {score}"), 100, 1),
+    "slow_pd_disk": (survey(pd_s=8), survey(pd_page=took(metrics.WAL_FSYNC, 0.2), pd_s=8)),
+    "repair_off": pair(lambda limit: survey(config={"schedule.replica-schedule-limit": limit}), 0, 1),
+    "no_store_fits": pair(lambda zones: survey(SILENT, config=ISOLATED, zones=zones), "aabc", "abca"),
+    "labels_ignored": (survey(zones="aabc"), survey(zones="abcd")),
+    "leaders_evicted": (survey({"is_evicted": True}), survey({"is_evicted": True, **SILENT})),
+    "leader_weight": pair(lambda weight: survey({"leader_weight": weight, "leaders": 40}), 9, 1),
+    "balance_off": pair(
+        lambda is_paused: survey(schedulers={"balance-leader-scheduler": is_paused, "balance-region-scheduler": False}),
+        True,
+        False,
+    ),
+    "merge_off": pair(
+        lambda key: survey(config={f"schedule.max-merge-region-{key}": 0}, small_regions=50), "size", "keys"
+    ),
+    "write_stall": pages(f'{metrics.LEVEL_FILES}{{level="0"}}', 20, 4),
+    "hot_region": pair(lambda page: survey(page=page, traffic=traffic(4)), THROTTLED, ""),
+    "store_overloaded": pages(metrics.PENDING_COMMANDS, 1001, 900),
+    "slow_requests": pair(lambda s: survey(page=took(metrics.STORAGE_LATENCY, s, labels='{type="write"}')), 1, 0.05),
+    "near_limit": pages(f"{metrics.MEMORY_QUOTA} 100\n{metrics.MEMORY}", 95, 75),
+    "critical_error": pages(metrics.CRITICAL_ERRORS, 1, 0),
+    "timestamps_ahead": (survey(timestamps_ahead_s=3600), survey(timestamps_ahead_s=3)),
+    "clock_drift": pair(lambda offset_s: survey(member={"clock_offset_s": offset_s}), 50, 61),
+    "versions_differ": pair(lambda version: survey(member={"version": version}), "8.1.0", ""),
+    "settings_differ": pair(lambda name: survey(member={"settings": {name: 1}}), "gc.batch-keys", "storage.data-dir"),
+    "entry_too_large": pair(lambda n: survey(jobs=(SurveyedJob("export", 5, n, "raft entry is too large"),)), 9, 1),
+    "hot_key": (survey(page=prewrites(60)), survey(page=prewrites(10))),
+    "long_transaction": (locked(55, True), locked(35, True)),
+    "locks_left": (locked(600, False), locked(55, False)),
+    "resolved_ts_stuck": pages(f"{metrics.RESOLVED_TS_REGION} 7\n{metrics.RESOLVED_TS_GAP}", 700_000, 20_000),
+}
+
+
+def found(surveyed):
+    return [(finding.cause, *finding.subjects) for finding in find_all(surveyed)]
+
+
+@pytest.mark.parametrize("rule", RULES, ids=lambda rule: rule.detect.__name__)
+def test_a_rule_fires_only_on_its_evidence(rule):
+    faulty, healthy = CASES[rule.detect.__name__]
+    (finding,) = find_all(faulty)
+    assert (finding.cause, finding.threshold) == (rule.cause, rule.threshold)
+    assert shlex.split(finding.evidence, comments=True)[0] in ("curl", "pd-ctl", "tikv-ctl", "etcdctl", "ping")
+    assert {rule.cause, *rule.explains} <= ALL_CAUSES.keys()
+    assert find_all(healthy) == ()
+
+
+def test_missing_facts_give_no_finding():
+    assert find_all(Survey()) == ()
+    assert find_all(Survey((SurveyedMember("pd0", Role.PD), SurveyedMember("tikv0")))) == ()
+
+
+def test_rules_see_the_last_of_many_stores():
+    assert found(survey(page=f"{metrics.THROTTLED_FLOW} 9", size=200)) == [("write-stall", "tikv199")]
+    assert found(survey(page=THROTTLED, size=200, traffic=traffic(200))) == [("hot-region", "tikv199")]
+
+
+def test_a_cause_replaces_only_the_symptoms_of_its_own_member():
+    causes = (failed("store-disconnected", "tikv3"), failed("store-down", "tikv0"))
+    assert found(survey({"slow_score": 99}, check_causes=causes)) == [("store-down", "tikv0"), ("slow-disk", "tikv3")]
+
+
+def test_a_warning_never_replaces_a_failed_check():
+    findings = find_all(survey({"slow_score": 99, "leaders": 0}, check_causes=(failed("not-serving", "tikv3"),)))
+    assert [finding.severity for finding in findings] == [Severity.CRITICAL, Severity.WARNING]
+
+
+@pytest.mark.parametrize("is_tidb", [False, True])
+def test_run_gc_is_not_recommended_for_tidb(is_tidb):
+    (finding,) = find_all(survey(FILLING, gc_age_s=math.inf, is_tidb=is_tidb))
+    assert ("run-gc" in finding.fix) != is_tidb
+
+
+def test_text_from_the_cluster_stays_one_word_in_a_command():
+    (finding,) = find_all(host(rejected_store_id=99, other_data_dirs=("old; reboot",)))
+    assert shlex.split(re.findall("`(.+?)`", finding.fix)[0])[-1] == "path=old; reboot"
+
+
+def test_location_labels_are_suggested_from_the_widest_to_the_narrowest():
+    stores = [
+        SurveyedMember(f"tikv{n}", store=StoreRecord(n, "Up", {"host": f"{n}", "zone": f"{n % 3}"})) for n in range(6)
+    ]
+    assert "value=zone,host" in find_all(Survey(tuple(stores), settings=SETTINGS))[0].fix
+
+
+@pytest.mark.parametrize(("fast", "is_suspect"), [(9, False), (8, True)])
+def test_only_a_store_with_a_slow_past_is_scraped_twice(fast, is_suspect):
+    name = metrics.APPEND_LOG
+    page = f'# TYPE other gauge\nother 1\n# TYPE {name} histogram\n{name}_bucket{{le="0.08"}} {fast}\n{name}_count 9\n'
+    samples = parse_metrics(metrics.select_relevant_lines(page.encode()))
+    assert samples.keys() == {f"{name}_bucket", f"{name}_count"}
+    assert metrics.has_ever_struggled(samples) == is_suspect
