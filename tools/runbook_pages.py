@@ -13,7 +13,8 @@ from drillyard.operators.tools import RESOLUTION_BY_TOOL
 from drillyard.runtimes.contract import UpRequest
 
 SUITE, SEED = "oncall", 1
-RUNTIMES = ("virtual", "local", "compose")
+CONTAINERS = ("compose", "kubernetes")
+RUNTIMES = ("virtual", "local", *CONTAINERS)
 REAL_SERVERS = UpRequest(runtime="local", pd_binary="pd-server", tikv_binary="tikv-server")
 TOOL_BY_RESOLUTION = {resolution: tool for tool, resolution in RESOLUTION_BY_TOOL.items()}
 # These drills accept real servers but fail on PD and TiKV 8.5.5. docs/internals/results.md gives the reasons.
@@ -45,6 +46,8 @@ problem clears up by itself.
 
 The entries use the member names for seed {SEED}. Other seeds may affect other members.
 
+Every drill runs on the `virtual` and `local` runtimes. The tables show which other runtimes accept it, with any seed.
+
 These pages contain the solutions, so do not give them to an agent that you want to evaluate.
 """
 
@@ -54,9 +57,14 @@ def pages() -> dict[str, str]:
     drills = {name: catalogue.load(name, SEED) for name in catalogue.names(SUITE)}
     index = [INTRODUCTION]
     for key, names in catalogue.group_by_alert(SUITE).items():
-        rows = (f"| [{name}](runbook/{name}.md) | {drills[name].title} |" for name in names)
+        rows = (
+            f"| [{name}](runbook/{name}.md) | {drills[name].title} | {_format_containers(drills[name])} |"
+            for name in names
+        )
         heading = "Change requests" if key == REQUEST else f"“{_alert_text(drills[names[0]])}”"
-        index.append("\n".join([f"## {heading}", "", "| Drill | Scenario |", "| --- | --- |", *rows, ""]))
+        index.append(
+            "\n".join([f"## {heading}", "", "| Drill | Scenario | Also runs on |", "| --- | --- | --- |", *rows, ""])
+        )
     return {"runbook.md": "\n".join(index)} | {
         f"runbook/{name}.md": _format_drill_page(drill) for name, drill in drills.items()
     }
@@ -79,6 +87,10 @@ def _join(words: Iterable[str], conjunction: str) -> str:
     """Join words as in "a, b and c"."""
     *others, last = words
     return f"{', '.join(others)} {conjunction} {last}" if others else last
+
+
+def _format_containers(drill: Drill) -> str:
+    return ", ".join(f"`{name}`" for name in CONTAINERS if _accepts_cluster(drill, UpRequest(runtime=name)))
 
 
 def _format_runtimes(drill: Drill) -> str:

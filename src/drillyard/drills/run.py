@@ -13,13 +13,13 @@ from drillyard import __version__
 from drillyard.access import OperationContext
 from drillyard.drills import catalogue
 from drillyard.drills.grading import Grade, grade
-from drillyard.drills.spec.drill import Drill
+from drillyard.drills.spec.drill import Drill, PlannedFault
 from drillyard.drills.trial import lifecycle, virtual_time
 from drillyard.drills.trial.options import TrialOptions, apply_trial_options
 from drillyard.drills.trial.tape_file import LiveTape, Recorder, read
 from drillyard.errors import DrillyardError, Misuse
 from drillyard.faults import inject
-from drillyard.faults.fault import check_abilities
+from drillyard.faults.fault import FaultRefused, check_abilities
 from drillyard.faults.kinds import get_fault_kind
 from drillyard.model.member import EMULATED, Ability
 from drillyard.model.plurals import format_count
@@ -69,6 +69,33 @@ def random_seed() -> int:
     return random.randrange(1, 10**6)  # noqa: S311  # short enough to retype
 
 
+def fit_to_runtime(drill: Drill, asked: UpRequest) -> Drill:
+    """Return the drill without the optional noise that the requested cluster cannot inject.
+
+    Raises FaultRefused or Misuse if the cluster lacks anything else that the drill needs with any seed.
+    """
+    entry, fix = entry_named(asked.runtime), "use --runtime virtual, or --runtime local with emulated servers"
+    servers = entry.expected_server_kind(asked.pd_binary), entry.expected_server_kind(asked.tikv_binary)
+    if entry.is_virtual and set(servers) != {EMULATED}:
+        raise Misuse(f"the {entry.name} runtime cannot run real servers", "use --runtime local")
+    abilities = frozenset.intersection(*(entry.abilities_of(server, has_relays=True) for server in servers))
+    for fault in drill.required_faults:
+        kind = get_fault_kind(fault.kind)
+        try:
+            check_abilities(kind, fault.target, abilities)
+        except FaultRefused as refused:
+            raise FaultRefused(refused.problem, fix) from None
+    for action, needed in _REQUIRED_ABILITIES.items():
+        if action in drill.required_actions and needed not in abilities:
+            raise Misuse(f"the drill step {action} is not supported here: members cannot {needed}", fix)
+
+    def is_supported(fault: PlannedFault) -> bool:
+        return get_fault_kind(fault.kind).needs <= abilities
+
+    phases = (replace(phase, faults=tuple(filter(is_supported, phase.faults))) for phase in drill.phases)
+    return replace(drill, phases=tuple(phases))
+
+
 def build_cluster_request(drill: Drill, asked: UpRequest) -> UpRequest:
     """Return the cluster request `asked`, extended with the topology, settings and network relays that the drill
     needs. Its stores have a fixed capacity, so that a full disk on the host does not look like a symptom.
@@ -76,21 +103,12 @@ def build_cluster_request(drill: Drill, asked: UpRequest) -> UpRequest:
     Raises FaultRefused if a fault is unknown or unsupported, and Misuse if the topology or runtime does not suit the
     drill.
     """
-    entry, kinds = entry_named(asked.runtime), [get_fault_kind(fault.kind) for fault in drill.faults]
-    servers = entry.expected_server_kind(asked.pd_binary), entry.expected_server_kind(asked.tikv_binary)
-    if entry.is_virtual and set(servers) != {EMULATED}:
-        raise Misuse(f"the {entry.name} runtime cannot run real servers", "use --runtime local")
-    abilities = frozenset.intersection(*(entry.abilities_of(server, has_relays=True) for server in servers))
-    for fault, kind in zip(drill.faults, kinds, strict=True):
-        check_abilities(kind, fault.target, abilities)
-    for step in drill.scenario_steps if drill.pages_incidents else (*drill.scenario_steps, *drill.solutions[0].steps):
-        if (needed := _REQUIRED_ABILITIES.get(step.action)) and needed not in abilities:
-            raise Misuse(
-                f"the drill step {step.action} is not supported here: members cannot {needed}", "use --runtime local"
-            )
+    entry = entry_named(asked.runtime)
+    kinds = [get_fault_kind(fault.kind) for fault in fit_to_runtime(drill, asked).faults]
     topology = _resolve_topology(drill, asked.topology)
     for_faults = {key: value for kind in kinds for key, value in kind.store_config.items()}
-    defaults = {} if servers[1] == EMULATED else {**_REAL_STORE_CONFIG, **for_faults}
+    is_emulated = entry.expected_server_kind(asked.tikv_binary) == EMULATED
+    defaults = {} if is_emulated else {**_REAL_STORE_CONFIG, **for_faults}
     configs = {Role.PD: drill.setup.pd_settings, Role.TIKV: {**defaults, **drill.setup.tikv_settings}}
     topology = replace(
         topology, members=tuple(replace(m, config={**configs[m.role], **m.config}) for m in topology.members)
@@ -126,6 +144,7 @@ async def run_drill(
     """
     operator = order.operator
     drill = apply_trial_options(catalogue.load(order.drill, order.seed), operator, order.options)
+    drill = fit_to_runtime(drill, order.cluster)
     request, entry = build_cluster_request(drill, order.cluster), entry_named(order.cluster.runtime)
     if entry.is_virtual:
         virtual_time.reject_if_sockets_needed(operator.needs_sockets)

@@ -38,7 +38,7 @@ Value = str | float | bool
 Undo = Mapping[str, Any]
 
 _HOW_TO_ENABLE = {
-    Ability.LINK_RULES: "take the cluster down, then start it again with `--relays`",
+    Ability.LINK_RULES: "use the local or compose runtime; real local servers must be started with `--relays`",
     Ability.PORT_RULES: "use the local runtime, and add `--relays` if you run real servers",
     **dict.fromkeys((Ability.SYNC_DELAY, Ability.CLOCK), "use emulated members on the local runtime"),
 }

@@ -7,7 +7,7 @@ import pytest
 
 from drillyard.api import Yard
 from drillyard.drills import catalogue
-from drillyard.drills.run import build_cluster_request
+from drillyard.drills.run import build_cluster_request, fit_to_runtime
 from drillyard.drills.spec.drill import Phase, PhaseTrigger, PlannedFault
 from drillyard.errors import ExecutableUnusable, Misuse
 from drillyard.faults.fault import FaultRefused
@@ -20,6 +20,7 @@ from drillyard.runtimes.contract import UpRequest
 FULL = catalogue.load("store-full", 1)
 CUT = replace(FULL, phases=(Phase(PhaseTrigger.HEALTHY, 1, (PlannedFault("cut", "tikv0"),)),))
 REAL = UpRequest(tikv_binary="tikv-server")
+PODS = UpRequest(runtime="kubernetes")
 
 
 def test_only_drills_with_network_faults_use_relays():
@@ -57,6 +58,44 @@ def test_unsupported_fault_is_rejected(monkeypatch):
         FaultRefused, match="the cut fault is not supported here: tikv0 cannot have its links cut or slowed"
     ):
         build_cluster_request(CUT, UpRequest(runtime="bare"))
+
+
+def is_accepted(drill, asked):
+    try:
+        build_cluster_request(drill, asked)
+    except Misuse:
+        return False
+    return True
+
+
+@pytest.mark.parametrize("name", catalogue.names())
+def test_acceptance_does_not_depend_on_the_seed(name):
+    drills = [catalogue.load(name, seed) for seed in range(1, 7)]
+    for asked in (REAL, UpRequest(runtime="compose"), PODS):
+        assert len({is_accepted(drill, asked) for drill in drills}) == 1, asked
+
+
+def test_optional_noise_is_left_out_only_where_it_is_unsupported():
+    drill = catalogue.load("host-dead", 6)
+    assert [fault.kind for fault in drill.faults] == ["host-down", "latency"]
+    assert [fault.kind for fault in fit_to_runtime(drill, PODS).faults] == ["host-down"]
+    assert fit_to_runtime(drill, UpRequest()) == drill
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        ("noise = true, chance = 0.5", "noise = true"),
+        ("noise = true", 'truth = { causes = ["link-cut"] }'),
+        ('action = "restart"', 'action = "replace"'),
+    ],
+)
+def test_anything_else_that_some_seed_needs_is_required(old, new):
+    text = catalogue.read_source("host-dead").replace(old, new)
+    for seed in range(1, 7):
+        with pytest.raises(Misuse, match="not supported here") as refused:
+            build_cluster_request(catalogue.parse("mine", text, seed), PODS)
+        assert "--runtime virtual" in refused.value.fix
 
 
 def test_a_binary_that_is_missing_leaves_no_cluster_and_no_tape(tmp_path):

@@ -74,7 +74,15 @@ def build_drill(name: str, file: CombinationFile, tree: Mapping[str, Any], drill
     first, second = chance.choice(pairs)
     change = chance.choice(tree["changes"])["steps"] if file.changes else ()
     steps = tuple(ScriptStep(one.get("action", ""), {k: v for k, v in one.items() if k != "action"}) for one in change)
-    return replace(combine_drills(first, second, steps, hides=file.hides), name=name, title=file.title)
+    candidates = {drill.name: drill for pair in pairs for drill in pair}.values()
+    actions = frozenset(step.get("action", "") for one in tree.get("changes", ()) for step in one["steps"])
+    return replace(
+        combine_drills(first, second, steps, hides=file.hides),
+        name=name,
+        title=file.title,
+        other_faults=tuple(fault for drill in candidates for fault in drill.required_faults),
+        other_actions=actions.union(*(drill.required_actions for drill in candidates)),
+    )
 
 
 def combine_drills(first: Drill, second: Drill, change: tuple[ScriptStep, ...] = (), *, hides: bool = False) -> Drill:

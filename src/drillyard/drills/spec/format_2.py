@@ -67,6 +67,7 @@ class _DrillBuilder:
         self._random = Random(f"{background_seed(seed)} values")  # noqa: S311  # must be reproducible
         self._targets = Targets({name: self._choose_members(role) for name, role in file.targets.items()})
         self._truth = [self._true_cause(one, ()) for one in file.truth]
+        self._skipped_faults: list[PlannedFault] = []
 
     def build(self, name: str, tree: Tree) -> Drill:
         file, hard = self._file, self._file.hard
@@ -76,6 +77,7 @@ class _DrillBuilder:
             DEFAULT_TIME_LIMIT_S if file.limits.time_s is None else parse_timeout(file.limits.time_s, "limits.time_s")
         )
         causes = dict.fromkeys(cause for one in self._truth for cause in one.causes)
+        scripts = file.setup.steps, *(phase.steps for phase in file.phases), file.solutions[0].steps
         return Drill(
             name,
             self._targets.substitute(file.title),
@@ -94,6 +96,8 @@ class _DrillBuilder:
             targets=tuple(member for chosen in self._targets.chosen.values() for member in chosen),
             hard=self._build_combination_settings(hard) if hard else None,
             causes=file.causes,
+            other_faults=tuple(self._skipped_faults),
+            other_actions=frozenset(step.action for steps in scripts for step in steps if 0 < step.chance < 1),
         )
 
     # ---- Random choices ----
@@ -152,12 +156,17 @@ class _DrillBuilder:
             None if table.for_s is None else parse_timeout(self._resolve_value("for_s", table.for_s), "faults.for_s")
         )
         targets = self._targets.expand(table.target)
+        is_optional = table.noise and table.chance < 1
+        faults = [
+            PlannedFault(table.kind, one, options, for_s, table.noise, table.victim, is_optional) for one in targets
+        ]
         if not self._roll_chance(table.chance):
+            self._skipped_faults += faults if table.chance else ()
             return []
         if table.truth is not None:
             true = self._true_cause(table.truth, [target for target in targets if target in self._members])
             self._truth.append(replace(true, faults=tuple(fault_key(table.kind, target) for target in targets)))
-        return [PlannedFault(table.kind, target, options, for_s, table.noise, table.victim) for target in targets]
+        return faults
 
     def _true_cause(self, table: TrueCauseTable, targets: Sequence[str]) -> TrueCause:
         subjects = tuple(targets) if table.subjects is None else self._targets.expand_all(table.subjects)
