@@ -104,6 +104,7 @@ _EXPORTS = {  # module -> the public names that it defines
     ),
     "operators.session": ("OperatorSession", "Alert"),
     "operators.registry": ("Operator", "OperatorOptions"),
+    "watch.finding_tracker": ("FindingsUpdate", "FindingEvent", "TrackedFinding"),
     "watch.watcher": ("Health",),
 }
 __version__ = "0.6.0"

@@ -127,6 +127,9 @@ from drillyard.operators.session import OperatorSession as OperatorSession
 from drillyard.operators.session import Alert as Alert
 from drillyard.operators.registry import Operator as Operator
 from drillyard.operators.registry import OperatorOptions as OperatorOptions
+from drillyard.watch.finding_tracker import FindingsUpdate as FindingsUpdate
+from drillyard.watch.finding_tracker import FindingEvent as FindingEvent
+from drillyard.watch.finding_tracker import TrackedFinding as TrackedFinding
 from drillyard.watch.watcher import Health as Health
 
 Cost = ActionCost

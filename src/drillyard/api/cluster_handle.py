@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import (
+    aclosing,
     asynccontextmanager,
 )
 from pathlib import Path
@@ -36,6 +37,7 @@ if TYPE_CHECKING:  # imported lazily at run time, to keep start-up fast
     from drillyard.health.incidents import IncidentEvent
     from drillyard.load import LoadPlan, RunningLoad
     from drillyard.operations.measure_outage import OutageReport
+    from drillyard.watch.finding_tracker import FindingsUpdate
     from drillyard.watch.watcher import Health
 
 
@@ -102,7 +104,7 @@ class Cluster(ActionMethods):
         return as_concerns(findings, self.report.trouble)
 
     async def diagnose(self) -> Diagnosis:
-        """Run the health checks and save an evidence bundle with an HTML report, even if the cluster is healthy."""
+        """Run the health checks, collect the findings, and save an evidence bundle with an HTML report."""
         diagnosis = await self._run(up.diagnose)
         self.report = diagnosis.report
         return diagnosis
@@ -318,6 +320,19 @@ class Cluster(ActionMethods):
 
         async with self._access() as cluster, watch_cluster(cluster) as watcher:
             async for change in watcher.changes():
+                yield change
+
+    async def watch_with_findings(self) -> AsyncIterator[IncidentEvent | Health | FindingsUpdate]:
+        """Like `watch`, but also collect the findings periodically and yield a `FindingsUpdate` each time."""
+        from drillyard.operations.poll_findings import FindingsPoller
+        from drillyard.watch.watcher import watch_cluster
+
+        async with (
+            self._access() as cluster,
+            watch_cluster(cluster) as watcher,
+            aclosing(FindingsPoller(cluster).changes(watcher)) as changes,
+        ):
+            async for change in changes:
                 yield change
 
     @asynccontextmanager

@@ -28,6 +28,7 @@ from drillyard.evidence.contents import BundleSubject as BundleSubject
 from drillyard.health.causes import exit_diagnosis
 from drillyard.health.causes.cause import Cause
 from drillyard.health.exits import ExitedMember
+from drillyard.health.finding_report import finding_record
 from drillyard.health.report import Problem, ReportOutcome, SavedEvidence, TimelineEntry, cause_record
 from drillyard.health.report import format_time_of_day as format_time_of_day
 from drillyard.inputs.documents import parse_json
@@ -134,6 +135,8 @@ def _write_records(bundle: BundleWriter, subject: BundleSubject) -> None:
     bundle.write("timeline.txt", _format_timeline(build_timeline(subject)))
     if subject.report is not None:
         bundle.write("report.json", _to_json(subject.report))
+    if subject.findings is not None:
+        bundle.write("findings.json", _to_json([finding_record(finding) for finding in subject.findings]))
     if subject.picture is not None:
         bundle.write("readings.json", _to_json(_probe_records(subject.picture.observation)))
         bundle.write("verdicts.json", _to_json(subject.picture.readiness))

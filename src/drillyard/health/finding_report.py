@@ -39,7 +39,7 @@ def restate_problem(problem: Problem, main: Finding | None, cluster_name: str) -
     """Replace a problem's cause and advice with those of the finding that explains it."""
     if main is None or problem.is_down:
         return problem
-    is_same = problem.cause is not None and problem.cause.text == main.measured
+    is_same = problem.cause == main.as_cause()
     text = problem.text if is_same else f"{cluster_name} is not healthy: {main.measured}"
     return replace(problem, text=text, cause=main.as_cause(), next_command="")
 

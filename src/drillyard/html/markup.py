@@ -114,6 +114,8 @@ nav{display:flex;flex-wrap:wrap;gap:.25rem 1rem;margin:.75rem 0;font-size:.92rem
 .head.warn{border-color:var(--warn);background:var(--warn-ground)}
 .head .kind{font-weight:600;font-size:.85rem;color:var(--bad)}
 .head.good .kind{color:var(--good)}.head.warn .kind{color:var(--warn)}
+.finding{border:1px solid var(--line);border-left:6px solid var(--warn);border-radius:6px;margin:.6rem 0;
+padding:.6rem 1rem}.finding.critical{border-left-color:var(--bad)}.finding p{margin:0}
 .steps{display:grid;grid-template-columns:max-content 1fr;gap:.35rem .9rem;margin:.6rem 0 0}
 .steps dt{font-weight:600;color:var(--soft)}.steps dd{margin:0}
 .steps pre,.words{margin:0;white-space:pre-wrap}

@@ -11,6 +11,7 @@ PENDING_SCRAPES = 3  # scrape intervals for which an expression must hold before
 ELECTION_S = 30  # real stores elect a leader within 20 s and update their leader count every 10 s
 VERIFY_HINT = "run `drillyard verify --name {{ $labels.tidb_cluster }}` to see the cause and the fix"
 ADOPT_HINT = "run `drillyard adopt {{ $labels.tidb_cluster }} --name {{ $labels.tidb_cluster }}` once, then "
+FINDING_SUMMARY = "Drillyard found {{ $labels.cause }}{{ with $labels.subject }} ({{ . }}){{ end }}"
 NOT_SCRAPED = pd_count_query("store_(serving|preparing)_count") + ' > count by (tidb_cluster) (up{job="tikv"})'
 # If half of all replicas are lost, at least one region has lost quorum. Leader counts can miss this, because in real
 # TiKV the leader of a hibernated region takes minutes to step down.
@@ -50,6 +51,8 @@ RULES = (
         fix="run `drillyard render prometheus --name {{ $labels.tidb_cluster }}` and load its output into Prometheus",
     ),
     AlertRule("WritesFail", "critical", 'drillyard_gate_open{gate="data-path"} == 0', "a probe write failed"),
+    AlertRule("CriticalFinding", "critical", 'drillyard_finding_open{severity="critical"} == 1', FINDING_SUMMARY),
+    AlertRule("WarningFinding", "warning", 'drillyard_finding_open{severity="warning"} == 1', FINDING_SUMMARY),
 )
 
 

@@ -21,12 +21,13 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from drillyard.access import ClusterAccess
-from drillyard.errors import Misuse, RuntimeRefusal, WrongState
+from drillyard.errors import DrillyardError, Misuse, RuntimeRefusal, WrongState
 from drillyard.evidence import save as evidence
 from drillyard.health.causes import exit_diagnosis
 from drillyard.health.causes.exit_rules import TIMESTAMP_RACE
 from drillyard.health.checks import CheckStatus, HealthCheck
 from drillyard.health.exits import ExitedMember
+from drillyard.health.findings.finding import Finding
 from drillyard.health.report import (
     ClusterStatus,
     Diagnosis,
@@ -80,15 +81,23 @@ async def verify(cluster: ClusterAccess, wait_s: float | None = None) -> Report:
 
 
 async def diagnose(cluster: ClusterAccess) -> Diagnosis:
-    """Run all health checks once and save an evidence bundle, even if they pass."""
+    """Run all health checks once, collect the findings and save an evidence bundle, even if nothing is wrong."""
+    from drillyard.operations.findings import collect_findings  # lazy, because `up` does not need the rules
+
     began = cluster.clock.now()
     await cluster.refresh()
     report, status = await _check_once(cluster, began)
-    subject = evidence.BundleSubject("diagnosis", status.deployment, status, report, report.timeline)
+    findings: tuple[Finding, ...] | None = None
+    try:
+        findings = await collect_findings(cluster, report.trouble)
+    except DrillyardError:
+        if report.is_ready:  # otherwise the failed check is the result, and its evidence must still be saved
+            raise
+    subject = evidence.BundleSubject("diagnosis", status.deployment, status, report, report.timeline, findings=findings)
     saved = await _save_evidence(cluster, subject)
     if report.trouble is not None:
         report = replace(report, trouble=report.trouble.with_evidence(saved))
-    return Diagnosis(report, saved.text, saved.is_saved)
+    return Diagnosis(report, saved.text, saved.is_saved, findings or ())
 
 
 async def _check_once(cluster: ClusterAccess, began: float) -> tuple[Report, ClusterStatus]:

@@ -12,10 +12,17 @@ import select
 import shutil
 import sys
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
-from drillyard.health.causes.cause import Cause
+from drillyard.health.finding_report import (
+    evidence_details,
+    finding_details,
+    restate_problem,
+    split_findings,
+    summarise,
+)
+from drillyard.health.findings.finding import Finding
 from drillyard.health.report import (
     ClusterStatus,
     Diagnosis,
@@ -185,12 +192,25 @@ def print_stderr(text: str) -> None:
     print(text, file=sys.stderr, flush=True)
 
 
-def format_warning(warning: Cause) -> str:
-    return with_program_name(f"warning: {warning.name}: {warning.text}; fix: {warning.fix}")
+def format_finding(finding: Finding) -> str:
+    return with_program_name(f"{finding.severity}: {finding.cause}: {finding.measured}")
 
 
-def show_ready(report: Report) -> None:
-    """Print one line with a healthy cluster's server versions and PD endpoints."""
+def show_verdict(report: Report, findings: Sequence[Finding]) -> None:
+    """Print the findings and the overall result. The finding that explains a failed check is part of the error."""
+    main, others = split_findings(findings, report.trouble)
+    for finding in others:
+        print_line(format_finding(finding))
+        for label, text in finding_details(finding):
+            print_line(f"  {label}: {with_program_name(text)}")
+    if report.trouble is None:
+        show_ready(report, findings)
+    else:
+        show_problem(restate_problem(report.trouble, main, report.deployment), evidence_details(main))
+
+
+def show_ready(report: Report, findings: Sequence[Finding] = ()) -> None:
+    """Print one line with the server versions and PD endpoints of a cluster that passes its health checks."""
     where = ",".join(report.pd_endpoints)
     count = len(report.gates)
     was_waited = any(check.open_after_s is not None for check in report.gates)
@@ -201,8 +221,8 @@ def show_ready(report: Report) -> None:
             f" in the network {report.network.name} (see `{program_name()} "
             f"connect{format_name_option(report.deployment)}`)"
         )
-    verdict = f"{report.deployment} {report.ready_words}{after}"
-    print_line(f"{verdict}: {checks} ({report.proven}); connect to {where}")
+    verdict = summarise(report, findings) if findings else f"{report.deployment} {report.ready_words}{after}: {checks}"
+    print_line(f"{verdict} ({report.proven}); connect to {where}")
 
 
 def show_report(report: Report) -> None:
@@ -271,15 +291,17 @@ def member_lines(rows: Iterable[MemberRow]) -> list[str]:
     return [" ".join(f"{cell:<{width}}" for cell, width in zip(cells, widths, strict=True)).rstrip() for cells in lines]
 
 
-def show_problem(trouble: Problem) -> None:
-    """Print a problem to stderr, with its cause, its effect on the data and the fix."""
+def show_problem(trouble: Problem, details: Iterable[tuple[str, str]] = ()) -> None:
+    """Print a problem to stderr, with its cause, its effect on the data, the fix and any labelled `details`."""
     print_stderr(f"error: {with_program_name(trouble.text)}")
     cause = None if trouble.is_down else trouble.cause
     if cause is not None:
         print_stderr(f"  cause: {cause.name}")
         print_stderr(f"  data: {cause.data}")
         print_stderr(f"  fix: {with_program_name(cause.fix)}")
-    if trouble.ending is ReportOutcome.INTERRUPTED:  # no report follows, so print the findings so far
+        for label, text in details:
+            print_stderr(f"  {label}: {with_program_name(text)}")
+    if trouble.ending is ReportOutcome.INTERRUPTED:  # no report follows, so print the results so far
         for found in trouble.lacks[1:]:
             print_stderr(f"  {found}")
         if trouble.state:
@@ -295,17 +317,14 @@ def show_problem(trouble: Problem) -> None:
 
 
 def show_diagnosis(diagnosis: Diagnosis) -> None:
-    """Print the health checks and any problem as `verify` does, followed by the path of the HTML report."""
+    """Print the health checks and the findings as `verify` does, followed by the path of the HTML report."""
     report, problem, page = diagnosis.report, diagnosis.report.trouble, diagnosis.page
     if problem is None or not problem.is_down:
         show_report(report)
-    if problem is not None:
-        show_problem(problem)
-    else:
-        show_ready(report)
-        if page is None:
-            print_stderr(f"error: {diagnosis.evidence}")
-            print_stderr(f"  fix: {NO_EVIDENCE_FIX}")
+    show_verdict(report, diagnosis.findings)
+    if problem is None and page is None:
+        print_stderr(f"error: {diagnosis.evidence}")
+        print_stderr(f"  fix: {NO_EVIDENCE_FIX}")
     if page is not None:
         print_line(f"HTML report: {page}")
 

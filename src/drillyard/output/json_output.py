@@ -10,7 +10,8 @@ from collections.abc import Sequence
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
-from drillyard.health.causes.cause import Cause
+from drillyard.health.finding_report import as_concerns, finding_record, summarise
+from drillyard.health.findings.finding import Finding
 from drillyard.health.report import (
     Diagnosis,
     DownReport,
@@ -35,9 +36,12 @@ if TYPE_CHECKING:
     from drillyard.operations.status import Connection, DeploymentStatus, LogLine
 
 FORMAT = 1
+COMMANDS_WITH_FINDINGS = ("verify", "diagnose")  # their documents have the key `findings` even after an error
 
 
 def envelope(command: str, exit_code: int, **parts: Any) -> dict[str, Any]:
+    if command in COMMANDS_WITH_FINDINGS:
+        parts.setdefault("findings", [])
     return {"format": FORMAT, "command": command, "ok": exit_code == 0, "exit_code": exit_code, **parts}
 
 
@@ -65,8 +69,19 @@ def tiflash_to_json(stores: Sequence[TiFlashStore]) -> dict[str, Any]:
     return {"tiflash": [asdict(store) for store in stores]} if stores else {}
 
 
-def warnings_to_json(concerns: Sequence[Cause]) -> dict[str, Any]:
-    return {"concerns": [cause_record(one) for one in concerns]} if concerns else {}
+def verification_to_json(report: Report, findings: Sequence[Finding]) -> dict[str, Any]:
+    concerns = [cause_record(cause) for cause in as_concerns(findings, report.trouble)]
+    parts = {"report": report_to_json(report), "findings": [finding_record(finding) for finding in findings]}
+    return parts | ({"concerns": concerns} if concerns else {})
+
+
+def findings_summary_to_json(report: Report, findings: Sequence[Finding]) -> dict[str, Any]:
+    """Return the result of the MCP tool `findings`. It omits the members, which are many on a large cluster."""
+    return {
+        "summary": summarise(report, findings),
+        "checks": {row.gate: row.status for row in report.gates},
+        "findings": [finding_record(finding) for finding in findings],
+    }
 
 
 def survivability_to_json(seen: Survivability | None) -> dict[str, Any] | None:
@@ -96,7 +111,7 @@ def quorums_to_json(quorums: LostQuorums) -> dict[str, Any]:
 
 
 def diagnosis_to_json(diagnosis: Diagnosis) -> dict[str, Any]:
-    return {"report": report_to_json(diagnosis.report), "evidence": diagnosis.evidence}
+    return {**verification_to_json(diagnosis.report, diagnosis.findings), "evidence": diagnosis.evidence}
 
 
 def health_check_to_json(row: HealthCheckRow) -> dict[str, Any]:

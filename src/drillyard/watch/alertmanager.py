@@ -1,6 +1,6 @@
-"""Send incidents to Prometheus Alertmanager.
+"""Send incidents and findings to Prometheus Alertmanager.
 
-An incident is sent when it opens, and is resent every `REFRESH_S` seconds until Alertmanager has been told that it
+An alert is sent when it opens, and is resent every `REFRESH_S` seconds until Alertmanager has been told that it
 closed. The labels and start time never change, so Alertmanager sees a single alert. If the watcher dies, the alert
 expires `EXPIRY_S` seconds after it was last sent. Failed deliveries are retried, and a repeated error is reported
 only once.
@@ -16,7 +16,8 @@ from types import TracebackType
 
 from drillyard.health.incidents import IncidentChange, IncidentEvent
 from drillyard.system.waiting import Clock
-from drillyard.watch.alerts import api_alert
+from drillyard.watch.alerts import AlertEvent, alert_events, alert_source, api_alert
+from drillyard.watch.finding_tracker import FindingEvent, FindingsUpdate
 from drillyard.watch.receiver import AlertReceiver, DeliveryFailed
 from drillyard.watch.watcher import Health
 
@@ -34,8 +35,8 @@ class Alertmanager:
         self._deployment = deployment
         self._report_error = complain
         self._clock = Clock()
-        # The latest event for each incident key. An entry is removed once its closing event has been delivered.
-        self._latest: dict[str, IncidentEvent] = {}
+        # The latest event for each alert. An entry is removed once its closing event has been delivered.
+        self._latest: dict[str, AlertEvent] = {}
         self._has_undelivered = asyncio.Event()  # set while there are undelivered events
         self._failure = ""
         self._sender_task: asyncio.Task[None]
@@ -52,11 +53,13 @@ class Alertmanager:
         if self._has_undelivered.is_set():
             await self._send()
 
-    def on_change(self, change: IncidentEvent | Health) -> None:
-        """Queue an incident event for delivery, without blocking."""
-        if isinstance(change, IncidentEvent):
-            self._latest[change.incident.key] = change
+    def on_change(self, change: IncidentEvent | Health | FindingsUpdate) -> None:
+        """Queue any alerts for delivery, without blocking."""
+        for event in alert_events(change):
+            self._latest[alert_source(event).key] = event
             self._has_undelivered.set()
+        if isinstance(change, FindingsUpdate):  # the next refresh carries the latest measurement and fix
+            self._latest |= {tracked.key: FindingEvent(IncidentChange.OPENED, tracked) for tracked in change.open}
 
     async def _send_all(self) -> None:
         while True:

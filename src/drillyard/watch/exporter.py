@@ -8,12 +8,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from dataclasses import replace
 
 from drillyard.faults import ledger
 from drillyard.health.incidents import IncidentEvent
 from drillyard.runtimes.home import Home
 from drillyard.runtimes.trial_lock import is_in_trial
 from drillyard.system.http_server import LOOPBACK, Response, ServerRequest, run_http_server
+from drillyard.watch.finding_tracker import FindingsUpdate
 from drillyard.watch.metrics import CONTENT_TYPE, WatchMetrics
 from drillyard.watch.watcher import Health
 
@@ -26,9 +28,11 @@ class Exporter:
         self._home = home
         self._metrics = WatchMetrics(deployment)
 
-    def on_change(self, change: IncidentEvent | Health) -> None:
+    def on_change(self, change: IncidentEvent | Health | FindingsUpdate) -> None:
         if isinstance(change, Health):
             self._metrics = self._metrics.after_observation(change.at, change.gates)
+        elif isinstance(change, FindingsUpdate):
+            self._metrics = replace(self._metrics, findings=change.open)
         else:
             self._metrics = self._metrics.after_event(change)
 

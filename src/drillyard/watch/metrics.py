@@ -11,6 +11,8 @@ from dataclasses import dataclass, field, replace
 
 from drillyard.health.checks import CheckStatus, HealthCheck
 from drillyard.health.incidents import Finding, IncidentChange, IncidentEvent
+from drillyard.watch.alerts import finding_labels
+from drillyard.watch.finding_tracker import TrackedFinding
 
 CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 Sample = tuple[Mapping[str, str], float]
@@ -23,6 +25,7 @@ class WatchMetrics:
     gates: Mapping[HealthCheck, CheckStatus] = field(default_factory=dict)
     down_s: float = 0.0
     incidents: Mapping[str, Finding] = field(default_factory=dict)
+    findings: tuple[TrackedFinding, ...] = ()
 
     def after_observation(self, at: float, gates: Mapping[HealthCheck, CheckStatus]) -> WatchMetrics:
         down_s = self.down_s
@@ -42,11 +45,13 @@ class WatchMetrics:
         known = [(labels, float(status is CheckStatus.HOLDS)) for labels, status in checks if status in _KNOWN]
         found = [({"cause": incident.symptom, "member": incident.member}, 1.0) for incident in self.incidents.values()]
         active = [({"kind": kind, "member": target}, 1.0) for kind, target in sorted(set(faults))]
+        findings = {tracked.key: (finding_labels(tracked), 1.0) for tracked in self.findings}
         lines = [
             *self._render_family(
                 "gate_open", "gauge", "1 if the health check passed, 0 if it failed; absent if unknown.", known
             ),
             *self._render_family("incident_open", "gauge", "1 for each open incident.", found),
+            *self._render_family("finding_open", "gauge", "1 for each subject of each finding.", findings.values()),
             *self._render_family("fault_active", "gauge", "1 for each active injected fault.", active),
             *self._render_family(
                 "data_path_down_seconds_total",

@@ -1,4 +1,4 @@
-"""Deliver incident events to a webhook in order, without blocking the watcher.
+"""Deliver incidents and findings to a webhook in order, without blocking the watcher.
 
 Connection failures and temporary HTTP errors are retried for `REPEAT_S`. A request that was sent but got no response
 is not retried, because it may have arrived. Each undelivered event is reported once.
@@ -12,7 +12,8 @@ from types import TracebackType
 
 from drillyard.health.incidents import IncidentEvent
 from drillyard.system.waiting import Clock, Deadline, poll_until
-from drillyard.watch.alerts import webhook_payload
+from drillyard.watch.alerts import AlertEvent, alert_events, alert_source, webhook_payload
+from drillyard.watch.finding_tracker import FindingsUpdate
 from drillyard.watch.receiver import AlertReceiver, DeliveryFailed
 from drillyard.watch.watcher import Health
 
@@ -28,7 +29,7 @@ class Webhook:
         self._receiver = receiver
         self._deployment = deployment
         self._report_error = complain
-        self._queue: asyncio.Queue[IncidentEvent | None] = asyncio.Queue()
+        self._queue: asyncio.Queue[AlertEvent | None] = asyncio.Queue()
         self._sender_task: asyncio.Task[None]
         self._failure = ""
 
@@ -50,10 +51,10 @@ class Webhook:
             if (event := self._queue.get_nowait()) is not None:
                 self._report_undelivered(event)
 
-    def on_change(self, change: IncidentEvent | Health) -> None:
-        """Queue an incident event for delivery, without blocking."""
-        if isinstance(change, IncidentEvent):
-            self._queue.put_nowait(change)
+    def on_change(self, change: IncidentEvent | Health | FindingsUpdate) -> None:
+        """Queue any alerts for delivery, without blocking."""
+        for event in alert_events(change):
+            self._queue.put_nowait(event)
 
     async def _send_all(self) -> None:
         while (event := await self._queue.get()) is not None:
@@ -64,7 +65,7 @@ class Webhook:
                 if not is_delivered:
                     self._report_undelivered(event)
 
-    async def _deliver(self, event: IncidentEvent) -> bool | None:
+    async def _deliver(self, event: AlertEvent) -> bool | None:
         body = webhook_payload(event, self._deployment)
         self._failure = ""
 
@@ -79,6 +80,6 @@ class Webhook:
 
         return await poll_until(post, Deadline.after(Clock(), REPEAT_S), poll_s=PAUSE_S)
 
-    def _report_undelivered(self, event: IncidentEvent) -> None:
+    def _report_undelivered(self, event: AlertEvent) -> None:
         why = self._failure or f"{self._receiver.address} has not responded yet"
-        self._report_error(f"webhook: {event.incident.key} ({event.change.value}) was not delivered: {why}")
+        self._report_error(f"webhook: {alert_source(event).key} ({event.change.value}) was not delivered: {why}")

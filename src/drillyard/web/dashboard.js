@@ -65,14 +65,28 @@ function drawHeadline() {
   draw($('title'), head.title, () => withInlineCode(head.title))
   document.title = `${['good', 'wait'].includes(head.tone) ? '' : '⚠ '}${state.deployment}: ${$('title').textContent}`
   const offers = head.offers ?? []
-  draw($('summary'), [head, state.tolerates], () => [
+  draw($('summary'), [head, state.tolerates, state.is_surveyed], () => [
     el('dl', { class: 'steps' },
       head.since && detailRow('started', `${formatTime(head.since)} UTC`), detailRow('impact', head.cost), detailRow('data', head.data), detailRow('fix', head.fix),
+      (head.details ?? []).map(detail => detailRow(...detail)),
       detailRow('background', (head.meaning ?? []).join(' ')), detailRow('also', (head.others ?? []).join('; ')),
       state.tolerates.length > 0 && [el('dt', null, 'fault tolerance'), el('dd', null, state.tolerates.map(line => el('div', null, withInlineCode(line))))],
+      !state.is_surveyed && !state.trial && detailRow('findings', 'being collected…'),
       last && detailRow('last incident', `${last.text}, at ${formatTime(last.at)} UTC, resolved after ${formatDuration(last.end - last.at)}. ${last.cost}`)),
     offers.length > 0 && el('div', { class: 'tools' }, offers.map(({ action, member, is_main }) =>
       button(`${formatLabel(action)} ${member}…`, `head ${action} ${member}`, () => openActionDialog([action], { member }), { class: is_main ? 'main' : '' })))])
+}
+
+// ---- findings ----
+
+function drawFindings() {
+  const listed = state.findings.filter(finding => !finding.is_headline)
+  $('findings-section').hidden = !listed.length
+  $('findings-title').textContent = listed.length < state.findings.length ? 'Other findings' : 'Findings'
+  draw($('findings'), listed, () => listed.map(finding => el('article', { class: `finding ${finding.severity}` },
+    el('p', null, el('span', { class: `mark ${finding.severity === 'critical' ? 'bad' : 'warn'}` }, finding.severity), ' ',
+      el('b', null, finding.cause), ': ', withInlineCode(finding.measured)),
+    el('dl', { class: 'steps' }, finding.details.map(detail => detailRow(...detail))))))
 }
 
 // ---- trial ----
@@ -464,7 +478,7 @@ function applyUpdate(parts) {
   if (!state.head) return
   $('link').className = 'soft'
   $('link').textContent = `live, updated at ${formatTime(state.at)} UTC`
-  for (const drawSection of [drawTrial, drawHeadline, drawMembers, drawTimeline, drawHealthChecks, drawLog, drawRegions, drawActions]) drawSection()
+  for (const drawSection of [drawTrial, drawHeadline, drawFindings, drawMembers, drawTimeline, drawHealthChecks, drawLog, drawRegions, drawActions]) drawSection()
 }
 
 const source = new EventSource('events')

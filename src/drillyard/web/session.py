@@ -1,4 +1,4 @@
-"""Collects the dashboard's data for one cluster: health, incidents, outages, load, faults, actions and trial status.
+"""Collects the dashboard's data for one cluster: health, findings, incidents, load, faults, actions and trial status.
 
 Subscribers are notified after each runtime event and each new observation. Files written by other processes (the
 ledger, load statistics and the trial notice) are reread after each observation. Only recent history is kept, and data
@@ -11,6 +11,7 @@ import asyncio
 import json
 from collections import deque
 from collections.abc import AsyncIterator
+from contextlib import aclosing
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -20,17 +21,17 @@ from drillyard.drills.trial.public_view import read_trial_status
 from drillyard.errors import DrillyardError
 from drillyard.faults import ledger
 from drillyard.health.causes.cause import UNKNOWN
-from drillyard.health.facts import WaitTiming
 from drillyard.health.incidents import IncidentChange, IncidentEvent
 from drillyard.health.outage import ServiceGap
-from drillyard.health.report import ClusterStatus, Problem, ReportOutcome, TimelineEntry
+from drillyard.health.report import ClusterStatus, Problem, TimelineEntry
 from drillyard.load.progress_files import LoadStatsReader, loads_dir
 from drillyard.model.deployment import Deployment
-from drillyard.operations.explain_failure import explain
+from drillyard.operations.poll_findings import FindingsPoller, explain_current_state
 from drillyard.operators import human
 from drillyard.output import console
 from drillyard.runtimes.cluster_ids import first_healthy_at
 from drillyard.runtimes.trial_lock import is_in_trial
+from drillyard.watch.finding_tracker import FindingsUpdate
 from drillyard.watch.outages import OutageWatcher, watch_outages
 from drillyard.watch.watcher import Health, Watcher, watch_cluster
 from drillyard.web.state import DashboardData, DiagnosedIncident, RecordedOperatorAction, State, build_state
@@ -48,7 +49,8 @@ class DashboardSession:
     def __init__(self, home: Path | None, name: str, *, may_act: bool) -> None:
         self._cluster = OperationContext.for_home(home, self).open_cluster(name)
         self._name = name
-        self._data = DashboardData(name, console.program_name(), may_act=may_act)
+        self._data = DashboardData(name, console.program_name(), may_act=may_act, findings=None)
+        self._poller = FindingsPoller(self._cluster)
         self._entries: deque[TimelineEntry] = deque(maxlen=MAX_ENTRIES)
         self._episodes: dict[tuple[str, float], DiagnosedIncident] = {}  # keyed by (incident key, start time)
         self._earlier_outages: tuple[ServiceGap, ...] = ()  # outages from before the last membership change
@@ -106,10 +108,16 @@ class DashboardSession:
 
     async def _watch_until_members_change(self, deployment: Deployment, feed: LoadStatsReader) -> None:
         """Publish updates until the cluster's membership changes."""
-        async with watch_cluster(self._cluster) as watcher, watch_outages(self._cluster) as outages:
-            async for change in watcher.changes():
+        async with (
+            watch_cluster(self._cluster) as watcher,
+            watch_outages(self._cluster) as outages,
+            aclosing(self._poller.changes(watcher)) as changes,
+        ):
+            async for change in changes:
                 if isinstance(change, IncidentEvent):
                     self._record_incident(change)
+                elif isinstance(change, FindingsUpdate):
+                    self._record_findings(change)
                 await self._update_status(watcher, outages)
                 self._read_trial()
                 if isinstance(change, Health):
@@ -142,16 +150,17 @@ class DashboardSession:
 
         Suggested commands use the program name that the user invoked, such as `./yard`.
         """
-        if picture.readiness.is_ready:
+        problem = await explain_current_state(self._cluster, picture)
+        if problem is None:
             return None
-        seen = picture.observation
-        # Diagnose only the current state. A member that exited earlier and was restarted is not a cause.
-        now = replace(seen, started=replace(seen.started, since=seen.at))
-        problem = await explain(self._cluster, replace(picture, observation=now), WaitTiming(), ReportOutcome.NOT_READY)
         cause = problem.cause
         if cause is not None:
             cause = None if cause.name == UNKNOWN else replace(cause, fix=console.with_program_name(cause.fix))
         return replace(problem, cause=cause, next_command=console.with_program_name(problem.next_command))
+
+    def _record_findings(self, update: FindingsUpdate) -> None:
+        findings = tuple(replace(one, fix=console.with_program_name(one.fix)) for one in update.findings)
+        self._data = replace(self._data, findings=findings, surveyed_problem=update.problem)
 
     def _record_incident(self, event: IncidentEvent) -> None:
         incident = event.incident

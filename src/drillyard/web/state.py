@@ -13,7 +13,16 @@ from typing import TYPE_CHECKING, Any
 
 from drillyard.actions.table import actions
 from drillyard.evidence.report.components import TONES
+from drillyard.health.causes.cause import UNKNOWN
 from drillyard.health.checks import WRITES_NOT_TESTED, CheckStatus, HealthCheck
+from drillyard.health.finding_report import (
+    cause_name,
+    describe_finding_count,
+    evidence_details,
+    finding_details,
+    finding_record,
+    split_findings,
+)
 from drillyard.health.impact import ClientImpact, LoadSecond, compute_impact
 from drillyard.health.report import ClusterStatus, agreed_pd_leader, health_check_rows, member_rows
 from drillyard.health.survivability import Survivability, compute_survivability
@@ -28,6 +37,7 @@ if TYPE_CHECKING:
     from drillyard.drills.trial.public_view import PublicTrialStatus
     from drillyard.faults.ledger import FaultEntry
     from drillyard.health.causes.cause import Cause
+    from drillyard.health.findings.finding import Finding
     from drillyard.health.incidents import Incident
     from drillyard.health.outage import ServiceGap
     from drillyard.health.report import MemberRow, Problem, TimelineEntry
@@ -83,6 +93,8 @@ class DashboardData:
     trial: PublicTrialStatus | None = None
     may_answer: bool = False  # True if the trial has a human operator
     causes: dict[str, str] = field(default_factory=dict)  # the drill's own causes, for a human operator
+    findings: tuple[Finding, ...] | None = ()  # None until they have been collected
+    surveyed_problem: Problem | None = None  # the failed health check when the findings were collected
 
 
 def build_state(known: DashboardData) -> State:
@@ -92,6 +104,7 @@ def build_state(known: DashboardData) -> State:
         return {"deployment": known.deployment, "program": known.program, "at": None}
     seen = status.observation
     survivability = compute_survivability(seen)
+    main = _main_finding(known)
     return {
         "deployment": known.deployment,
         "program": known.program,
@@ -99,7 +112,12 @@ def build_state(known: DashboardData) -> State:
         "may_act": known.may_act,
         "trial": None if known.trial is None else asdict(known.trial) | {"may_answer": known.may_answer},
         "causes": known.causes,
-        "head": _build_headline(known, status),
+        "head": _build_headline(known, status, main),
+        "is_surveyed": known.findings is not None,
+        "findings": [
+            finding_record(finding) | {"details": finding_details(finding), "is_headline": finding is main}
+            for finding in known.findings or ()
+        ],
         "tolerates": list(survivability.text),
         "members": list(_build_member_cards(known, status, survivability)),
         "gates": [json_output.health_check_to_json(row) for row in health_check_rows(status.readiness, {})],
@@ -112,7 +130,14 @@ def build_state(known: DashboardData) -> State:
 # ---- headline ----
 
 
-def _build_headline(known: DashboardData, picture: ClusterStatus) -> State:
+def _main_finding(known: DashboardData) -> Finding | None:
+    """Return the finding that explains the current problem, or None if the findings are older than the problem."""
+    if known.trouble is None or (cause_name(known.trouble) or UNKNOWN) != cause_name(known.surveyed_problem):
+        return None
+    return split_findings(known.findings or (), known.surveyed_problem)[0]
+
+
+def _build_headline(known: DashboardData, picture: ClusterStatus, main: Finding | None) -> State:
     """Build the headline: the current problem with its impact and fix, or the last incident if there is no problem."""
     now = picture.observation.at
     active = [episode for episode in known.episodes if episode.incident.is_open]
@@ -132,8 +157,13 @@ def _build_headline(known: DashboardData, picture: ClusterStatus) -> State:
             "cost": _describe_impact(known, cost),
             "fix": fix,
         }
-    texts = [cause.text] if cause is not None else []
-    texts += [incident.text for incident in active if cause is None or incident.cause != cause]
+    texts = [incident.text for incident in active if cause is None or incident.cause != cause]
+    # The buttons start or restart a member, which may be the wrong repair for a more specific cause.
+    may_offer = known.may_act and known.trial is None and (main is None or main.cause == cause_name(problem))
+    if main is not None:
+        cause = main.as_cause()
+    if cause is not None:
+        texts.insert(0, cause.text)
     if not texts and failed_check is not None:
         texts = [failed_check.text]
     serves = picture.readiness.of(HealthCheck.DATA_PATH).status is CheckStatus.HOLDS
@@ -145,8 +175,9 @@ def _build_headline(known: DashboardData, picture: ClusterStatus) -> State:
         "cost": _describe_impact(known, cost),
         "data": cause.data if cause is not None else "",
         "fix": cause.fix if cause is not None else "",
+        "details": evidence_details(main),
         "members": members,
-        "offers": _suggest_repairs(picture, members) if known.may_act and known.trial is None else [],
+        "offers": _suggest_repairs(picture, members) if may_offer else [],
         "meaning": list(
             dict.fromkeys(ALERT_DETAILS[incident.incident.finding.symptom].description for incident in active)
         ),
@@ -157,13 +188,15 @@ def _build_headline(known: DashboardData, picture: ClusterStatus) -> State:
 def _build_passing_headline(known: DashboardData, picture: ClusterStatus) -> State:
     """Build the headline for a cluster that passes all health checks and has no active incident.
 
-    The checks miss some faults, so the headline is never green while requests are failing or a trial is running.
+    The checks miss some faults, so the headline is never green while there may be findings, requests are failing or a
+    trial is running.
     """
     may_write = picture.observation.started.may_write
     title = "All health checks pass" if may_write else f"The cluster serves reads, {WRITES_NOT_TESTED}"
-    if warning := _find_warning(known, picture.observation.at):
+    findings = describe_finding_count(len(known.findings)) if known.findings else ""
+    if warning := " and ".join(filter(None, (findings, _find_warning(known, picture.observation.at)))):
         return {"tone": "warn", "title": f"{title}, but {warning}", "last": _summarise_last_incident(known)}
-    if known.trial is not None:
+    if known.trial is not None or known.findings is None:
         return {"tone": "wait", "title": title, "last": _summarise_last_incident(known)}
     return {
         "tone": "good",

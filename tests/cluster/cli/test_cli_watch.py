@@ -2,46 +2,24 @@
 
 from __future__ import annotations
 
-import json
 import os
-import queue
 import signal
 import socket
-import threading
 import urllib.request
 from collections.abc import Iterator
-from http.server import BaseHTTPRequestHandler, HTTPServer
 from typing import Any
 
 import pytest
 
 from drillyard.cli import exit_codes
+from tests.support.alert_receiver import Alerts, receive_alerts
 from tests.support.shell import PATIENCE_S, Shell
-
-Alerts = queue.Queue[dict[str, Any]]
 
 
 @pytest.fixture
 def receiver() -> Iterator[tuple[str, Alerts]]:
-    """Run a webhook server, and yield its URL and a queue of the alerts that it receives."""
-    alerts: Alerts = queue.Queue()
-
-    class Handler(BaseHTTPRequestHandler):
-        def do_POST(self) -> None:
-            for alert in json.loads(self.rfile.read(int(self.headers["Content-Length"])))["alerts"]:
-                alerts.put(alert)
-            self.send_response(200)
-            self.end_headers()
-
-        def log_message(self, *_: object) -> None:
-            pass
-
-    with HTTPServer(("127.0.0.1", 0), Handler) as server:
-        thread = threading.Thread(target=server.serve_forever)
-        thread.start()
-        yield f"http://127.0.0.1:{server.server_port}/alerts", alerts
-        server.shutdown()
-        thread.join()
+    with receive_alerts() as running:
+        yield running
 
 
 def next_alert(alerts: Alerts, name: str) -> dict[str, Any]:

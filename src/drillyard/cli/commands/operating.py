@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -24,12 +24,10 @@ from drillyard.cli.help_topics import describe_action
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from drillyard.health.causes.cause import Cause
     from drillyard.health.incidents import IncidentEvent
+    from drillyard.watch.finding_tracker import FindingsUpdate
     from drillyard.watch.receiver import AlertReceiver
     from drillyard.watch.watcher import Health
-
-WARNING_POLL_S = 10.0
 
 policy_option = option(
     "--policy",
@@ -45,11 +43,16 @@ policy_option = option(
 @name_option
 @option(
     "--webhook",
-    help="Also post incidents to this URL, in Alertmanager's webhook format.",
+    help="Also post incidents and findings to this URL, in Alertmanager's webhook format.",
     metavar="URL",
     type=parse_receiver_url,
 )
-@option("--alertmanager", help="Also send incidents to this Alertmanager.", metavar="URL", type=parse_receiver_url)
+@option(
+    "--alertmanager",
+    help="Also send incidents and findings to this Alertmanager.",
+    metavar="URL",
+    type=parse_receiver_url,
+)
 @option(
     "--metrics",
     help="Also serve Prometheus metrics on this loopback port.",
@@ -60,44 +63,26 @@ policy_option = option(
 def watch(
     name: str, webhook: AlertReceiver | None, alertmanager: AlertReceiver | None, metrics: int | None, as_json: bool
 ) -> int:
-    """Print incidents and warnings as they happen."""
-    import asyncio
-
+    """Print incidents and findings as they start and end."""
     from drillyard.cli.runner import run_until_stdout_closes
-    from drillyard.errors import DrillyardError
     from drillyard.output import console
+    from drillyard.output.watch_lines import WatchFormatter
     from drillyard.runtimes.home import Home
     from drillyard.watch.alertmanager import Alertmanager
     from drillyard.watch.exporter import serve_metrics
-    from drillyard.watch.watcher import Health
     from drillyard.watch.webhook import Webhook
 
     command, yard = begin_command("watch", as_json)
     command.is_endless = True
-    listeners: list[Callable[[IncidentEvent | Health], None]] = []
+    listeners: list[Callable[[IncidentEvent | Health | FindingsUpdate], None]] = []
 
     async def follow() -> None:
-        is_ready: bool | None = None
-        async for change in yard.cluster(name).watch():
+        formatter = WatchFormatter(as_json)
+        async for change in yard.cluster(name).watch_with_findings():
             for notify in listeners:
                 notify(change)
-            if isinstance(change, Health):
-                if change.is_ready != is_ready:
-                    is_ready = change.is_ready
-                    console.print_line(_format_health(change, as_json))
-            else:
-                console.print_line(_format_incident(change, as_json))
-
-    async def poll_warnings() -> None:
-        """Poll for warnings. Print a warning again only if it has cleared and come back."""
-        known: set[tuple[str, tuple[str, ...]]] = set()
-        while True:
-            await asyncio.sleep(WARNING_POLL_S)
-            with suppress(DrillyardError):  # `follow` reports these errors
-                found = {(cause.name, cause.members): cause for cause in await yard.cluster(name).concerns()}
-                for warning in (one for key, one in found.items() if key not in known):
-                    console.print_line(_format_warning(warning, as_json))
-                known = set(found)
+            for line in formatter.lines(change):
+                console.print_line(line)
 
     async def execute() -> int:
         async with AsyncExitStack() as stack:
@@ -111,53 +96,10 @@ def watch(
                 exporter, address = await stack.enter_async_context(serve_metrics(name, Home(yard.home), metrics))
                 listeners.append(exporter.on_change)
                 console.print_stderr(f"metrics: {address}")
-            surveying = asyncio.create_task(poll_warnings())
-            stack.callback(surveying.cancel)
             await run_until_stdout_closes(follow())
         return 0
 
     return run_with_recovery(command, execute)
-
-
-def _format_health(health: Health, as_json: bool) -> str:
-    from drillyard.health.checks import WRITES_NOT_TESTED
-
-    if as_json:
-        fields = {"pd_may_fail": health.pd_may_fail, "tikv_may_fail": health.tikv_may_fail}
-        fields |= {} if health.were_writes_tried else {"were_writes_tried": False}
-        return json.dumps({"at": health.at, "event": "health", "is_ready": health.is_ready, **fields})
-    ready = "healthy" if health.were_writes_tried else f"serves reads, {WRITES_NOT_TESTED}"
-    return f"{_format_time(health.at)}  {ready if health.is_ready else 'not healthy'}"
-
-
-def _format_incident(event: IncidentEvent, as_json: bool) -> str:
-    incident = event.incident
-    finding = incident.finding
-    if as_json:
-        symptom = dict.fromkeys(("symptom", "cause"), finding.symptom.value)  # `cause` is the old field name
-        fields = {**symptom, "member": finding.member, "text": finding.text}
-        times = {"first": incident.first, "last": incident.last}
-        return json.dumps({"at": event.at, "event": event.change.value, "key": incident.key, **fields, **times})
-    what = finding.text if event.change == "opened" else f"after {incident.last - incident.first:.0f} s"
-    return f"{_format_time(event.at)}  incident {event.change.value}: {incident.key}  {what}"
-
-
-def _format_warning(warning: Cause, as_json: bool) -> str:
-    import time
-
-    from drillyard.health.report import cause_record
-    from drillyard.output.console import format_warning
-
-    if as_json:
-        key = "/".join((warning.name, *warning.members[:1]))
-        return json.dumps({"at": time.time(), "event": "concern", "key": key, "concern": cause_record(warning)})
-    return f"{_format_time(time.time())}  {format_warning(warning)}"
-
-
-def _format_time(at: float) -> str:
-    import time
-
-    return time.strftime("%H:%M:%S", time.localtime(at))
 
 
 @click.command(
@@ -243,19 +185,27 @@ def _format_action_list(actions: Any) -> list[str]:
 @policy_option
 @name_option
 def mcp(port: int | None, policy: str, name: str) -> int:
-    """Serve the admin actions as MCP tools for an agent."""
+    """Serve findings and admin actions as MCP tools."""
     from drillyard.health.causes.catalogue import CAUSES
     from drillyard.operators.session import OperatorSession
-    from drillyard.output import console
+    from drillyard.output import console, json_output
+    from drillyard.runtimes.trial_lock import is_in_trial
 
     command, yard = begin_command("mcp", as_json=False)
     command.is_endless = True
+
+    async def list_findings() -> dict[str, Any]:
+        cluster = yard.cluster(name)
+        findings = await cluster.findings()
+        assert cluster.report is not None
+        return json_output.findings_summary_to_json(cluster.report, findings)
 
     async def execute() -> int:
         with require_extra("mcp"):
             from drillyard.operators.transports.mcp import create_action_server, serve_http, serve_stdio
         async with yard.cluster(name).executor(policy) as executor:
-            server = create_action_server(OperatorSession(executor, CAUSES))
+            has_trial = is_in_trial(executor.cluster.deployment.directory)
+            server = create_action_server(OperatorSession(executor, CAUSES), None if has_trial else list_findings)
             if port is None:
                 await serve_stdio(server)
             else:

@@ -10,6 +10,8 @@ from datetime import UTC, datetime
 from drillyard.evidence.contents import BundleContents, BundleSubject
 from drillyard.evidence.report.log_highlights import HighlightedLog
 from drillyard.health.causes.cause import Cause
+from drillyard.health.finding_report import finding_details
+from drillyard.health.findings.finding import Finding, Severity
 from drillyard.health.report import (
     EventKind,
     MemberRow,
@@ -58,6 +60,18 @@ def render_inline_code(text: str) -> Iterator[object]:
 
 def render_detail(name: str, text: str) -> list[Html]:
     return [el("dt", name), el("dd", *render_inline_code(text))] if text else []
+
+
+def render_details(details: Iterable[tuple[str, str]]) -> list[Html]:
+    return [part for detail in details for part in render_detail(*detail)]
+
+
+def render_finding(finding: Finding) -> Html:
+    tone = "bad" if finding.severity is Severity.CRITICAL else "warn"
+    severity = el("span", finding.severity.value, class_=f"mark {tone}")
+    title = el("p", severity, " ", el("b", finding.cause), ": ", *render_inline_code(finding.measured))
+    details = el("dl", *render_details(finding_details(finding)), class_="steps")
+    return el("article", title, details, class_=f"finding {finding.severity}")
 
 
 def render_cause(cause: Cause) -> list[Html]:

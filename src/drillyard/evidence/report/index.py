@@ -19,6 +19,8 @@ from drillyard.evidence.report.components import (
     render_cause,
     render_command_line,
     render_detail,
+    render_details,
+    render_finding,
     render_footer,
     render_inline_code,
     render_member_config,
@@ -29,6 +31,8 @@ from drillyard.evidence.report.components import (
 from drillyard.evidence.report.log_highlights import TAIL_LINES, LogHighlight, highlight_log
 from drillyard.evidence.report.member import render_member_page
 from drillyard.evidence.report.pd import render_pd_section
+from drillyard.health.finding_report import evidence_details, restate_problem, split_findings, summarise
+from drillyard.health.findings.finding import Finding
 from drillyard.health.report import Problem, ReportOutcome, format_server_versions, health_check_rows, member_rows
 from drillyard.html.markup import Html, code, el, key_value_table, link, page, section, table
 from drillyard.model.member import DeployedMember
@@ -84,7 +88,12 @@ def _render_index(sheet: EvidencePageContext) -> str:
     )
     nav = el("nav", *(link(f"#{id_}", name) for id_, name, _ in sections))
     parts = (section(name, id_, inner) for id_, name, inner in sections)
-    return page(title, _render_subtitle(sheet), _render_headline(sheet), nav, *parts, render_footer(sheet))
+    main, others = split_findings(exhibits.subject.findings or (), exhibits.subject.problem)
+    heading = "Findings" if main is None else "Other findings"
+    findings = section(heading, "findings", *map(render_finding, others)) if others else ""
+    return page(
+        title, _render_subtitle(sheet), _render_headline(sheet, main), findings, nav, *parts, render_footer(sheet)
+    )
 
 
 def _render_subtitle(sheet: EvidencePageContext) -> Html:
@@ -94,9 +103,10 @@ def _render_subtitle(sheet: EvidencePageContext) -> Html:
     return el("p", *render_inline_code(text), class_="soft")
 
 
-def _render_headline(sheet: EvidencePageContext) -> Html:
+def _render_headline(sheet: EvidencePageContext, main: Finding | None) -> Html:
     problem, report = sheet.exhibits.subject.problem, sheet.exhibits.subject.report
     if problem is not None:
+        problem = restate_problem(problem, main, sheet.exhibits.deployment.name)
         label = "not healthy" if problem.ending is ReportOutcome.NOT_READY else problem.ending.value.replace("-", " ")
         kind = el("div", label, class_="kind")
         tone = "head warn" if problem.ending is ReportOutcome.INTERRUPTED else "head"
@@ -104,9 +114,11 @@ def _render_headline(sheet: EvidencePageContext) -> Html:
             "header",
             kind,
             el("h1", *render_inline_code(problem.text)),
-            el("dl", *_render_problem_details(sheet, problem), class_="steps"),
+            el("dl", *_render_problem_details(sheet, problem, main), class_="steps"),
             class_=tone,
         )
+    if report is not None and (findings := sheet.exhibits.subject.findings):
+        return el("header", el("h1", summarise(report, findings)), class_="head warn")
     if report is not None and report.is_ready:
         count = len(report.gates)
         checks = f"{count} of {count} health checks pass"
@@ -116,11 +128,12 @@ def _render_headline(sheet: EvidencePageContext) -> Html:
     return el("header", el("h1", text), el("dl", *_render_causes(sheet, None), class_="steps"), class_="head warn")
 
 
-def _render_problem_details(sheet: EvidencePageContext, trouble: Problem) -> Iterator[Html]:
+def _render_problem_details(sheet: EvidencePageContext, trouble: Problem, main: Finding | None) -> Iterator[Html]:
     """Yield the details shown below the headline, most useful first."""
     for unmet in trouble.lacks[1:]:
         yield from render_detail("also", unmet)
     yield from _render_causes(sheet, trouble)
+    yield from render_details(evidence_details(main))
     if trouble.next_command:
         yield from (el("dt", "next"), el("dd", el("pre", code(trouble.next_command))))
     yield from render_detail("last probe", trouble.last_reading)
@@ -134,7 +147,9 @@ def _render_problem_details(sheet: EvidencePageContext, trouble: Problem) -> Ite
 
 def _render_causes(sheet: EvidencePageContext, trouble: Problem | None) -> Iterator[Html]:
     """Yield HTML for the cause of the overall problem and the cause of each member's exit, without duplicates."""
-    found = [trouble.cause if trouble is not None else None, *sheet.exhibits.causes.values()]
+    explained = {name for finding in sheet.exhibits.subject.findings or () for name in finding.subjects}
+    exits = [cause for name, cause in sheet.exhibits.causes.items() if name not in explained]
+    found = [trouble.cause if trouble is not None else None, *exits]
     for cause in {(one.name, one.members): one for one in found if one is not None}.values():
         yield from render_cause(cause)
 

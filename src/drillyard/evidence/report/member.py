@@ -9,6 +9,7 @@ from drillyard.evidence.report.components import (
     format_timestamp,
     render_cause,
     render_command_line,
+    render_finding,
     render_footer,
     render_member_config,
     render_probe_results,
@@ -26,13 +27,15 @@ def render_member_page(sheet: EvidencePageContext, member: DeployedMember) -> st
     exhibits, logs = sheet.exhibits, sheet.logs[member.name]
     entries = [entry for entry in build_timeline(exhibits.subject) if entry.member == member.name]
     readings = [reading for reading in exhibits.readings if reading.member == member.name]
-    cause = exhibits.causes.get(member.name)
+    findings = [finding for finding in exhibits.subject.findings or () if member.name in finding.subjects]
+    cause = None if findings else exhibits.causes.get(member.name)
     listed = [_render_log_highlights(path, log) for path, log in logs.items() if log.listed]
     others = separate_with_spaces(sheet.member_link(one.name) for one in exhibits.deployment.members)
     parts: list[object] = [
         el("nav", link("../index.html", "← Overview"), el("span", *others)),
         _render_header(sheet, member),
         el("dl", *render_cause(cause), class_="steps") if cause is not None else "",
+        *map(render_finding, findings),
         section("Log highlights", "lines", *listed) if listed else "",
         section("State", "state", _render_state(sheet, member)),
     ]

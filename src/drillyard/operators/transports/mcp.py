@@ -26,7 +26,7 @@ from mcp_types.version import MODERN_PROTOCOL_VERSIONS
 
 from drillyard import __version__
 from drillyard.actions.requests import Request
-from drillyard.errors import DrillyardError
+from drillyard.errors import DrillyardError, Misuse
 from drillyard.inputs.documents import validate_document
 from drillyard.inputs.limits import MAX_REQUEST_BYTES
 from drillyard.operators.session import OperatorSession
@@ -56,20 +56,34 @@ _CONSENT_SCHEMA: dict[str, Any] = {
     "properties": {"allow": {"type": "boolean", "title": "Allow this action"}},
     "required": ["allow"],
 }
+FINDINGS_TOOL = Tool(
+    "findings",
+    "Run the health checks and list what is wrong with the cluster, most important first, with evidence and a fix. "
+    "Takes a few seconds. Where writes are allowed, the checks write Drillyard's own probe keys.",
+    is_reading=True,
+)
 Context = ServerRequestContext[Any, Any]
 Call = Callable[[Context, types.CallToolRequestParams, dict[str, Any]], Awaitable[ToolResult]]
 
 
-def create_action_server(session: OperatorSession) -> Server[Any]:
-    """Return an MCP server for use outside a trial. It offers only the actions, and each call blocks until done."""
+def create_action_server(session: OperatorSession, findings: Callable[[], Awaitable[Any]] | None = None) -> Server[Any]:
+    """Return an MCP server for use outside a trial, where each call blocks until done.
+
+    It offers the actions and, if given, `findings`. That is not an action, because trials offer every action.
+    """
 
     async def call(context: Context, params: types.CallToolRequestParams, arguments: dict[str, Any]) -> ToolResult:
+        if findings is not None and params.name == FINDINGS_TOOL.name:
+            if arguments.keys() - {"reason"}:
+                raise Misuse("`findings` takes no arguments", "call it without any")
+            return ToolResult(await findings())
         name, reason = params.name.replace("_", "-"), str(arguments.pop("reason", ""))
         return to_tool_result(
             await session.call(name, arguments, reason, partial(_ask_user_for_consent, context, params))
         )
 
-    return _create_server(action_tools, call, INSTRUCTIONS)
+    extra_tools = [] if findings is None else [FINDINGS_TOOL]
+    return _create_server(lambda: [*extra_tools, *action_tools()], call, INSTRUCTIONS)
 
 
 class TrialServer:
