@@ -22,9 +22,13 @@ from drillyard.cli.help_pages import DocumentedCommand
 from drillyard.cli.help_topics import TOPOLOGY_FILE
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Sequence
 
+    from drillyard.health.findings.finding import Finding
+    from drillyard.health.report import Report
     from drillyard.operations.status import LogLine
+
+fail_on_warning_option = option("--fail-on-warning", help="Exit with code 4 if there is any finding.")
 
 
 @click.command(
@@ -51,32 +55,36 @@ def up(name: str, as_json: bool, **wanted: Any) -> int:
     return run_with_recovery(command, execute)
 
 
-@click.command(cls=DocumentedCommand, examples=["verify", "verify --wait --timeout 2m"])
+@click.command(cls=DocumentedCommand, examples=["verify", "verify --wait --timeout 2m", "verify --fail-on-warning"])
 @name_option
 @option("--wait", help="Retry until all health checks pass or --timeout expires.")
 @timeout_option("timeout")
+@fail_on_warning_option
 @json_option
-def verify(name: str, wait: bool, timeout: float, as_json: bool) -> int:
-    """Run the health checks and list any warnings.
+def verify(name: str, wait: bool, timeout: float, fail_on_warning: bool, as_json: bool) -> int:
+    """Run the health checks and list any findings.
 
     The checks cover the processes, PD's quorum, timestamps, stores, replication, and reads and writes. The exit code
-    is 0 if they all pass. Warnings do not affect the exit code.
+    is 0 if they all pass. Findings also cover problems that fail no check, and affect the exit code only with
+    --fail-on-warning.
     """
-    from contextlib import suppress
-
-    from drillyard.cli import exit_codes
     from drillyard.errors import DrillyardError
-    from drillyard.health.causes.cause import Cause
     from drillyard.output import console, json_output
 
     command, yard = begin_command("verify", as_json, is_long=wait)
 
     async def execute() -> int:
-        report = await yard.cluster(name).verify(timeout if wait else None)
+        cluster = yard.cluster(name)
+        try:
+            findings = await cluster.findings(timeout if wait else None)
+        except DrillyardError as error:  # the cluster may have been removed since the health checks ran
+            if cluster.report is None or (fail_on_warning and cluster.report.is_ready):
+                raise
+            console.print_stderr(f"note: the findings could not be collected: {error.problem}")
+            findings = ()
+        report = cluster.report
+        assert report is not None
         problem = report.trouble
-        concerns: tuple[Cause, ...] = ()
-        with suppress(DrillyardError):  # the cluster may have been removed since the health checks ran
-            concerns = await yard.cluster(name).concerns() if report.pd_leader else ()
 
         def print_as_text() -> None:
             is_down = problem is not None and problem.is_down
@@ -84,27 +92,36 @@ def verify(name: str, wait: bool, timeout: float, as_json: bool) -> int:
                 console.show_report(report)
             elif not is_down:
                 console.show_failure_tolerance(report.survivability)
-            for warning in concerns:
-                console.print_line(console.format_warning(warning))
-            if problem is None:
-                console.show_ready(report)
-            else:
-                console.show_problem(problem)
+            console.show_verdict(report, findings)
 
-        parts = {"report": json_output.report_to_json(report), **json_output.warnings_to_json(concerns)}
-        return command.report_result(exit_codes.BY_OUTCOME[report.ending], print_as_text, problem, **parts)
+        exit_code, parts = _exit_status(report, findings if fail_on_warning else ())
+        parts |= json_output.verification_to_json(report, findings)
+        return command.report_result(exit_code, print_as_text, problem, **parts)
 
     return run_with_recovery(command, execute)
 
 
+def _exit_status(report: Report, fatal_findings: Sequence[Finding]) -> tuple[int, dict[str, Any]]:
+    """Return the exit code, and the JSON field `error` if the command fails only because of findings."""
+    from drillyard.cli import exit_codes
+    from drillyard.health.finding_report import summarise
+    from drillyard.output.json_output import error_to_json
+
+    if report.trouble is not None or not fatal_findings:
+        return exit_codes.BY_OUTCOME[report.ending], {}
+    error = error_to_json("not-ready", summarise(report, fatal_findings), fatal_findings[0].fix)
+    return exit_codes.NOT_READY, {"error": error}
+
+
 @click.command(cls=DocumentedCommand, examples=["diagnose", "diagnose --name prod"])
 @name_option
+@fail_on_warning_option
 @json_option
-def diagnose(name: str, as_json: bool) -> int:
+def diagnose(name: str, fail_on_warning: bool, as_json: bool) -> int:
     """Find the cause of a failure and save an HTML report.
 
-    This runs the same health checks as `verify`. It also saves logs and other evidence in a directory, even if the
-    cluster is healthy.
+    This shows the same health checks and findings as `verify`. It also saves logs and other evidence in a directory,
+    even if the cluster is healthy.
     """
     from drillyard.cli import exit_codes
     from drillyard.output import console, json_output
@@ -113,8 +130,9 @@ def diagnose(name: str, as_json: bool) -> int:
 
     async def execute() -> int:
         diagnosis = await yard.cluster(name).diagnose()
-        problem, parts = diagnosis.report.trouble, json_output.diagnosis_to_json(diagnosis)
-        exit_code = exit_codes.BY_OUTCOME[diagnosis.report.ending]
+        problem = diagnosis.report.trouble
+        exit_code, parts = _exit_status(diagnosis.report, diagnosis.findings if fail_on_warning else ())
+        parts |= json_output.diagnosis_to_json(diagnosis)
         if problem is None and diagnosis.page is None:
             exit_code = exit_codes.COULD_NOT_START
             parts["error"] = json_output.error_to_json("could-not-start", diagnosis.evidence, console.NO_EVIDENCE_FIX)
