@@ -12,7 +12,6 @@ from drillyard.access import ClusterAccess
 from drillyard.clients.calls import CallFailed
 from drillyard.clients.pd_api import MAX_SCHEDULER_LOAD_S
 from drillyard.errors import Misuse, NotSupported
-from drillyard.health.causes.exit_rules import FORCED_DELETE
 from drillyard.health.checks import CheckStatus, HealthCheck
 from drillyard.health.report import Report, ReportOutcome
 from drillyard.health.survivability import compute_survivability
@@ -29,6 +28,8 @@ from drillyard.system.waiting import Deadline, run_shielded
 
 RECOVERY_TIMEOUT_S = 120.0
 REMOVAL_S = 30.0
+# PD rejects an unforced delete if too few stores would remain, and `pd-ctl store delete` has no force option.
+FORCED_DELETE = "`DELETE /pd/api/v1/store/ID?force=true`"
 
 
 async def replace_member(cluster: ClusterAccess, name: str) -> Report:
@@ -100,10 +101,10 @@ async def check_replacement(cluster: ClusterAccess, name: str) -> None:
     require_host_reachable(cluster, name)
     if Ability.REPLACE not in member.abilities:
         removal = "`pd-ctl member delete name`" if member.role is Role.PD else FORCED_DELETE
-        fix = f"stop the member, remove it from PD ({removal}) and empty its volume manually"
+        fix = f"if the others have a quorum without it, stop it, remove it from PD ({removal}) and give it a new volume"
         raise NotSupported(f"{name} cannot {Ability.REPLACE} on the {deployment.runtime} runtime", fix)
     if len(deployment.members_with_role(member.role)) == 1:
-        fix = f"start again with an empty cluster: `drillyard down --delete-data{option}`, then `drillyard up{option}`"
+        fix = "keep its data directory, and restore its data from a backup"
         raise Misuse(f"{name} is the only {member.role.title}, so there is no other copy of its data", fix)
     fix = f"restore the other members first (`drillyard verify{option}` shows which are unhealthy)"
     away = [

@@ -82,6 +82,8 @@ def _follow_fix(cluster: Shell) -> str:
     cause = cluster("verify", "--name", NAME, "--json").document["error"]["cause"]
     commands = re.findall(r"`drillyard ([^`]+)`", cause["mend"])
     assert commands, cause
+    if cause["name"] in ("duplicate-store-address", "pd-removed"):  # the owner decides to replace the member
+        commands = [f"replace {member} --name {NAME}" for member in cause["members"]]
     for command in commands:
         assert f"--name {NAME}" in command
         done = cluster(*shlex.split(command))

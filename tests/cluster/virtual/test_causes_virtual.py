@@ -184,7 +184,7 @@ def test_duplicate_store_address(virtual_cluster):
 
 @provokes("store-tombstone")
 def test_a_removed_store_that_starts_again(virtual_cluster):
-    """The suggested fix brings it back as a new store."""
+    """Only the owner knows whether it should come back. If so, `replace` makes it a new store."""
 
     async def steps(cluster):
         stores = [one["store"] for one in (await cluster.pd.request("GET", "/stores"))["stores"]]
@@ -199,7 +199,7 @@ def test_a_removed_store_that_starts_again(virtual_cluster):
         await until_exited(cluster, "tikv1")
         cause = await check(cluster)
         assert (cause["name"], cause["members"]) == ("store-tombstone", ["tikv1"])
-        assert cause["mend"] == "`drillyard replace tikv1 --name test`"
+        assert cause["mend"].startswith("ask the cluster's owner")
         assert (await api(cluster).replace("tikv1")).is_ready
 
     virtual_cluster(steps, Topology.of(pd=1, tikv=2).with_config("pd0", {"replication.max-replicas": 1}))

@@ -430,7 +430,7 @@ def test_suggested_commands_include_cluster_name(case: Case) -> None:
     cause = find_root_cause(replace(facts, ends=tuple(replace(one, option=" --name x") for one in facts.ends)))
     assert cause is not None
     for command in re.findall(r"`drillyard [^`]*`", cause.fix):
-        assert command.endswith(" --name x`")
+        assert command.endswith((" --name x`", " --help`"))
 
 
 RECOVERY_FIXES: list[tuple[tuple[Change, ...], str]] = [

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 
 from drillyard.health.causes.cause import NO_DATA_LOST, Cause
-from drillyard.health.causes.exit_rules import EXIT_RULES, ExitRule
+from drillyard.health.causes.exit_rules import EXIT_RULES
 from drillyard.health.exits import CRASH_SIGNALS, ExitedMember, describe_exit
 from drillyard.health.log_lines import (
     FATAL,
@@ -20,7 +20,7 @@ from drillyard.health.log_lines import (
     parse_log_time,
     search_log,
 )
-from drillyard.model.member import Ability, EndedBy
+from drillyard.model.member import EndedBy
 
 OUT_OF_MEMORY = "out-of-memory"
 OUT_OF_MEMORY_FIX = "give it more memory; for a store, you can also lower `storage.block-cache.capacity`"
@@ -76,7 +76,8 @@ def diagnose_from_log(ended: ExitedMember) -> Cause | None:
         )
         if words is not None:
             text = rule.text.format(member=ended.name, found=words)
-            return Cause(rule.name, text, rule.data, _format_fix(rule, ended), (ended.name,))
+            fix = rule.fix.format(member=ended.name, option=ended.option)
+            return Cause(rule.name, text, rule.data, fix, (ended.name,))
     return None
 
 
@@ -92,12 +93,6 @@ def find_rejected_store_id(ended: ExitedMember) -> int | None:
     """Return the store ID that PD rejected with a "duplicated store address" error, if the log shows one."""
     found = search_log(r"duplicated store address: id:(?P<found>\d{1,20})", _lines_before_exit(ended))
     return int(found) if found else None
-
-
-def _format_fix(rule: ExitRule, ended: ExitedMember) -> str:
-    if rule.is_replaced and Ability.REPLACE in ended.member.abilities:
-        return f"`drillyard replace {ended.name}{ended.option}`"
-    return rule.fix.format(option=ended.option)
 
 
 def diagnose_from_signal(ended: ExitedMember) -> Cause | None:

@@ -19,7 +19,8 @@ class ExitRule:
     """A rule that recognises one cause of a member's exit.
 
     The rule matches if the runtime reports the exit reason `by`, or if a log line matches `pattern`. The `text`
-    template can use the placeholders {member} and {found} (the matched text). The `fix` template can use {option}.
+    template can use the placeholders {member} and {found} (the matched text). The `fix` template can use {member}
+    and {option}. It must be safe to follow whatever the state of the other members.
     """
 
     name: str
@@ -29,8 +30,8 @@ class ExitRule:
     data: str
     fix: str
     by: EndedBy | None = None
-    is_replaced: bool = False  # if True, suggest `drillyard replace` instead of `fix` when the runtime supports it
-    is_emptied: bool = False  # True if the advice in `fix` discards the member's data
+    is_replaced: bool = False  # if True, `data_advice` suggests `drillyard replace` instead of `fix` when that is safe
+    is_emptied: bool = False  # True if the diagnosis may lead the owner to discard the member's data
 
     @property
     def destroys_data(self) -> bool:
@@ -47,8 +48,22 @@ OPEN_FILES_FIX = (
     "raise the limit (TIKV_OPEN_FILES for containers, `ulimit -n` elsewhere), or lower rocksdb.max-open-files and "
     "raftdb.max-open-files"
 )
-# PD rejects an unforced delete if too few stores would remain, and `pd-ctl store delete` has no force option.
-FORCED_DELETE = "`DELETE /pd/api/v1/store/ID?force=true`"
+FREE_SPACE_FIX = (
+    "enlarge the disk or remove rotated server logs, but nothing in a data directory (its *.log files hold data)"
+)
+PD_REMOVED = "has been permanently removed from the cluster"
+REMOVED_PD_FIX = (
+    "ask the cluster's owner whether it was removed on purpose; if so, keep it stopped, and if not, let it join as a "
+    "new member with an empty data directory (`drillyard replace --help`)"
+)
+REMOVED_STORE_FIX = (
+    "ask the cluster's owner whether it was decommissioned; if so, take it out of the member list and the monitoring "
+    "(`drillyard act forget --help`), and if not, add a new store"
+)
+_REBUILD_FIX = (
+    "keep its data directory, and check that the other members have a quorum (`drillyard verify{option}`); only then "
+    "remove it from PD and let it join with a new, empty directory"
+)
 
 # The first matching rule wins, so root causes come before their symptoms.
 EXIT_RULES: tuple[ExitRule, ...] = (
@@ -76,8 +91,8 @@ EXIT_RULES: tuple[ExitRule, ...] = (
         "",
         "the image for {member} is unavailable: {found}",
         DATA_UNCHANGED,
-        "use an image that the nodes have or can pull: `drillyard down{option}`, then `up` with "
-        "`--pd-image` or `--tikv-image`",
+        "make the image available to the nodes, or stop the cluster and start it with another `--pd-image` or "
+        "`--tikv-image`",
         EndedBy.NO_IMAGE,
     ),
     ExitRule(
@@ -86,10 +101,9 @@ EXIT_RULES: tuple[ExitRule, ...] = (
         "",
         "{member} has no volume: {found}",
         DATA_UNCHANGED,
-        "set a default StorageClass, or run `drillyard down --delete-data{option}` and then `up` with "
-        "STORAGE_CLASS set",
+        "set a default StorageClass, or create the class or volume that the claim asks for; STORAGE_CLASS chooses "
+        "the class of a new cluster",
         EndedBy.UNBOUND,
-        is_emptied=True,
     ),
     ExitRule(
         "unschedulable",
@@ -97,8 +111,7 @@ EXIT_RULES: tuple[ExitRule, ...] = (
         "",
         "{member} cannot be scheduled on any node: {found}",
         DATA_UNCHANGED,
-        "add a node or free up resources, or run `drillyard down{option}` and then `up` with lower "
-        "PD_MEMORY and TIKV_MEMORY",
+        "add a node or free up resources, or stop the cluster and start it with lower PD_MEMORY and TIKV_MEMORY",
         EndedBy.UNSCHEDULABLE,
     ),
     ExitRule(
@@ -115,7 +128,7 @@ EXIT_RULES: tuple[ExitRule, ...] = (
         r"port is already allocated.*|address already in use|maybe another instance is binding with this address.*",
         "{member} cannot listen: {found}",
         DATA_UNCHANGED,
-        "stop the program that is using the port, or choose another port",
+        "find the program that is using the port and ask its owner to move it, or choose another port",
     ),
     ExitRule(
         "cannot-run",
@@ -160,18 +173,19 @@ EXIT_RULES: tuple[ExitRule, ...] = (
         r"cluster ID mismatch.*|no longer belongs to cluster .*",
         "{member} has data from a different cluster: {found}",
         "nothing was written; a member never serves one cluster's data to another",
-        "point it at its original PD, or start over with an empty cluster (`drillyard down --delete-data{option}`)",
+        "keep its data, and point it at its original PD; if PD has lost its data, restore that, or ask the cluster's "
+        "owner to rebuild PD with the stores' cluster ID (`drillyard act pd-recover --help`)",
         is_emptied=True,
     ),
     ExitRule(
         "pd-data-lost",
         "A PD member's data is lost or does not match the rest of the PD cluster.",
         r"has already been bootstrapped|member count is unequal|error validating peerURLs.*"
-        r"|has been permanently removed from the cluster|has already been part of this cluster with another data.*"
+        rf"|{PD_REMOVED}|has already been part of this cluster with another data.*"
         r"|tocommit\(\d+\) is out of range",
         "{member} cannot rejoin the existing PD cluster: {found}",
         "PD's metadata is safe as long as the other PD members form a quorum without this member",
-        "start all PD members with data from the same cluster, or all with empty data directories",
+        _REBUILD_FIX,
         is_replaced=True,
     ),
     ExitRule(
@@ -181,8 +195,9 @@ EXIT_RULES: tuple[ExitRule, ...] = (
         r"duplicated store address.*",
         "{member} has the same address as another store: {found}",
         "nothing was written; the old store's replicas count as lost until that store returns or is removed",
-        f"if the old store's data is gone, delete that store in PD ({FORCED_DELETE}) and start the member again",
-        is_replaced=True,
+        "look for its original data directory or volume (`drillyard act host member={member}{option}`) and start it "
+        "with that; the old store may be removed from PD only if its data is gone and every region has a quorum",
+        is_emptied=True,
     ),
     ExitRule(
         "store-tombstone",
@@ -190,8 +205,8 @@ EXIT_RULES: tuple[ExitRule, ...] = (
         TOMBSTONE,
         "{member} was permanently removed from the cluster: {found}",
         "its replicas were moved to other stores before the removal; the data on its disk is stale",
-        "start it with an empty data directory, so that it joins as a new store",
-        is_replaced=True,
+        REMOVED_STORE_FIX,
+        is_emptied=True,
     ),
     ExitRule(
         "open-files",
@@ -207,7 +222,7 @@ EXIT_RULES: tuple[ExitRule, ...] = (
         r"maybe another instance is using this directory.*|file already locked.*|is in use by pid \d+",
         "{member}'s data directory is in use by another process",
         "nothing was written; the directory lock prevents concurrent access",
-        "stop the other process; each member needs its own data directory",
+        "identify that process before you stop it, and keep the lock file; each member needs its own directory",
     ),
     ExitRule(
         "not-its-data",
@@ -215,7 +230,8 @@ EXIT_RULES: tuple[ExitRule, ...] = (
         r"is not an emulated member's data directory.*|is no data directory of an emulated member.*",
         "{member} does not recognise the files in its data directory: {found}",
         "nothing was written",
-        "start it with an empty data directory",
+        "check the directory's path and mount, and start it with its own data; ask whose files these are before you "
+        "move them",
         is_emptied=True,
     ),
     ExitRule(
@@ -224,7 +240,7 @@ EXIT_RULES: tuple[ExitRule, ...] = (
         r"has on-disk format \d+; this version reads up to \d+",
         "{member} cannot read the format of its data: {found}",
         DATA_UNCHANGED,
-        "start it with the version that wrote the data, or with an empty data directory",
+        "start it with the version that wrote the data",
         is_emptied=True,
     ),
     ExitRule(
@@ -237,8 +253,7 @@ EXIT_RULES: tuple[ExitRule, ...] = (
         r"|Page expected to be: \d+, but self identifies as \d+",
         "{member} cannot serve because its data is corrupted: {found}",
         "the other replicas have all acknowledged writes; this member's copy cannot be trusted",
-        "move its data aside and restart it with an empty directory; delete a store in PD first "
-        f"({FORCED_DELETE}), or remove a PD member and let it rejoin",
+        _REBUILD_FIX,
         is_replaced=True,
     ),
     ExitRule(
@@ -247,7 +262,7 @@ EXIT_RULES: tuple[ExitRule, ...] = (
         DISK_FULL,
         "{member} has no disk space left",
         NO_DATA_LOST,
-        "free up disk space, then start the member again",
+        f"{FREE_SPACE_FIX}; then start the member again",
     ),
     ExitRule(
         TIMESTAMP_RACE,

@@ -26,7 +26,6 @@ from drillyard.model.observation import (
     ObservedStores,
     Probe,
 )
-from drillyard.model.topology import DEFAULT_REPLICAS
 
 _DISK_FULL = (
     DISK_FULL + r'|disk ?(?:is )?(?:almost )?full\b(?! peer)[^"]*|\bnospace\b'
@@ -153,11 +152,8 @@ def detect_too_few_stores(facts: DiagnosisInput) -> RuleMatch | None:
     if wanted is None or wanted.count <= stores or not has_too_few_replicas(facts.observation):
         return None
     noun = "store" if stores == 1 else "stores"
-    usual = DEFAULT_REPLICAS if stores >= DEFAULT_REPLICAS else 1
-    return RuleMatch(
-        found=f"{wanted.count} replicas per region, but the cluster has only {stores} {noun}",
-        number=usual,
-    )
+    found = f"{wanted.count} replicas per region, but the cluster has only {stores} {noun}"
+    return RuleMatch(found=found, number=wanted.count)
 
 
 def _last_heartbeat_text(facts: DiagnosisInput, store: ObservedStore) -> str:

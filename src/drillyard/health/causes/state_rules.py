@@ -12,7 +12,13 @@ from dataclasses import dataclass
 
 from drillyard.health.causes import machine, members, processes, progress, quorums
 from drillyard.health.causes.cause import NO_DATA_LOST, UNKNOWN, RuleMatch
-from drillyard.health.causes.exit_rules import OPEN_FILES, OPEN_FILES_FIX
+from drillyard.health.causes.exit_rules import (
+    FREE_SPACE_FIX,
+    OPEN_FILES,
+    OPEN_FILES_FIX,
+    REMOVED_PD_FIX,
+    REMOVED_STORE_FIX,
+)
 from drillyard.health.facts import DiagnosisInput
 from drillyard.model.topology import Role
 
@@ -26,8 +32,10 @@ class StateRule:
     - {who} lists the affected members, and {first} is the first of them.
     - {found} and {number} are details from the detector.
     - {option} is the command-line option that selects the cluster.
-    - {revive}, {restart} and {logs} are suggested commands.
+    - {revive} and {logs} are suggested commands.
     - Words such as {is} become singular or plural to match {who}.
+
+    A symptom can have several root causes, and `fix` must be safe for all of them.
     """
 
     name: str
@@ -40,6 +48,14 @@ class StateRule:
 
 
 WAIT_COMMAND = "`drillyard verify --wait{option}`"
+_UNREACHABLE_FIX = (
+    "check {logs}, correct any error that it shows, then {revive}; if the host is down, ask its owner whether it "
+    "will return before you remove the member"
+)
+_NO_HEARTBEAT_FIX = (
+    "check its connection to the PD leader, and whether its disk hangs ({logs}); PD marks it Up as soon as a "
+    "heartbeat arrives"
+)
 CERTIFICATE_RULE = StateRule(
     "bad-certificate",
     "A member's TLS files are unreadable or do not match, or its certificate is rejected. The certificate "
@@ -68,7 +84,8 @@ STATE_RULES: tuple[StateRule, ...] = (
         "a clock has jumped: {found}",
         "ordering is safe because timestamps never decrease; TTL expiry and GC may run early or late, and "
         "PD may misjudge which stores are alive",
-        "synchronise the clocks (NTP) on this machine and the PD hosts, then restart the PD members, leader last",
+        "synchronise the clocks (NTP) on this machine and the PD hosts; if PD's timestamps stay ahead, let the clock "
+        "catch up, because setting them back breaks transactions",
     ),
     StateRule(
         "foreign-cluster",
@@ -112,7 +129,7 @@ STATE_RULES: tuple[StateRule, ...] = (
         processes.make_unreachable_detector(Role.PD),
         "{found}",
         NO_DATA_LOST,
-        "check {logs}, then {revive}",
+        _UNREACHABLE_FIX,
     ),
     StateRule(
         "store-down",
@@ -120,7 +137,7 @@ STATE_RULES: tuple[StateRule, ...] = (
         processes.make_unreachable_detector(Role.TIKV),
         "{found}",
         f"{NO_DATA_LOST}; after max-store-down-time, PD rebuilds the replicas on other stores if any are available",
-        "check {logs}, then {revive}",
+        _UNREACHABLE_FIX,
     ),
     StateRule(
         "crashed",
@@ -160,8 +177,9 @@ STATE_RULES: tuple[StateRule, ...] = (
         members.make_log_detector(members.QUOTA, everywhere=True),
         "PD's etcd is full: {found}",
         f"{NO_DATA_LOST}; timestamps and scheduling stop until the etcd alarm is cleared",
-        "stop the client that is filling etcd (see `drillyard act etcd-status member={first}{option}`), "
-        "then run the actions etcd-compact, etcd-defragment (on each PD member) and etcd-disarm",
+        "find the client that is filling etcd (`drillyard act etcd-status member={first}{option}`) and ask its owner "
+        "to stop it; then run the actions etcd-compact (which discards every client's old revisions), "
+        "etcd-defragment (on one PD member at a time) and etcd-disarm, in that order",
     ),
     StateRule(
         "disk-full",
@@ -169,7 +187,7 @@ STATE_RULES: tuple[StateRule, ...] = (
         members.detect_full_disk,
         "there is no disk space left for {who}: {found}",
         f"{NO_DATA_LOST}; writes are only acknowledged once they are on disk",
-        "free up disk space, then start any store that has exited",
+        f"find out what is filling the disk; {FREE_SPACE_FIX}; then start any store that has exited",
     ),
     StateRule(
         "open-files",
@@ -185,8 +203,7 @@ STATE_RULES: tuple[StateRule, ...] = (
         members.detect_tombstone,
         "{who} {was} permanently removed from the cluster but {is} still running",
         "its replicas were moved to other stores before the removal; the data on its disk is stale",
-        "stop it; to add it back as a new store, start it with an empty data directory",
-        is_replaced=True,
+        REMOVED_STORE_FIX,
     ),
     StateRule(
         "pd-removed",
@@ -194,8 +211,7 @@ STATE_RULES: tuple[StateRule, ...] = (
         quorums.detect_removed_pd,
         "{who} {was} removed from the PD cluster but {is} still running",
         "PD's metadata is safe on the other PD members",
-        "stop it; to add it back as a new member, start it with an empty data directory and `--join`",
-        is_replaced=True,
+        REMOVED_PD_FIX,
     ),
     StateRule(
         "store-offline",
@@ -204,7 +220,8 @@ STATE_RULES: tuple[StateRule, ...] = (
         "{who} {is} being removed: PD is moving {its} replicas to other stores",
         f"{NO_DATA_LOST}; each replica is replaced before it is deleted, so the removal cannot finish if too "
         "few stores remain",
-        "wait for PD to finish and then stop the store, or cancel the removal (`pd-ctl store cancel-delete`)",
+        "keep it running until PD lists it as Tombstone, and add a store if its replicas have nowhere to go; if the "
+        "removal is unexpected, ask the cluster's owner whether to cancel it",
     ),
     StateRule(
         "low-space",
@@ -212,7 +229,7 @@ STATE_RULES: tuple[StateRule, ...] = (
         members.detect_low_space,
         "PD cannot place replicas on stores that are low on space: {found}",
         f"{NO_DATA_LOST}, but regions are under-replicated, so the cluster tolerates fewer failures",
-        "free up disk space, or add a store",
+        f"add a store, or {FREE_SPACE_FIX}",
     ),
     StateRule(
         "too-few-stores",
@@ -220,8 +237,7 @@ STATE_RULES: tuple[StateRule, ...] = (
         members.detect_too_few_stores,
         "PD is configured for {found}",
         f"{NO_DATA_LOST}, but regions are under-replicated, so the cluster tolerates fewer failures",
-        "add stores, or lower the replica count: `drillyard act set setting=replication.max-replicas "
-        "value={number} --yes{option}`",
+        "add stores until there are {number}; if that many replicas were not intended, ask the cluster's owner",
     ),
     StateRule(
         UNKNOWN,
@@ -239,7 +255,7 @@ STATE_RULES: tuple[StateRule, ...] = (
         members.make_store_state_detector("Down"),
         "{who} {is} running but listed as Down in PD ({found})",
         f"{NO_DATA_LOST}; PD rebuilds the replicas on other stores if any are available",
-        "check its connection to PD ({logs}); PD marks it Up as soon as a heartbeat arrives",
+        _NO_HEARTBEAT_FIX,
     ),
     StateRule(
         "store-disconnected",
@@ -247,7 +263,7 @@ STATE_RULES: tuple[StateRule, ...] = (
         members.make_store_state_detector("Disconnected"),
         "PD receives no heartbeats from {who}, which {is} still running ({found})",
         f"{NO_DATA_LOST}; PD is not moving any replicas yet",
-        "check its connection to PD ({logs}); PD marks it Up as soon as a heartbeat arrives",
+        _NO_HEARTBEAT_FIX,
     ),
     StateRule(
         "tiflash-down",
@@ -272,7 +288,7 @@ STATE_RULES: tuple[StateRule, ...] = (
         quorums.detect_no_leader,
         "PD has no leader, although {who} {is} responding",
         f"{NO_DATA_LOST}; timestamps and scheduling stop until a leader is elected",
-        "check that the PD members can reach each other's peer addresses ({logs})",
+        "check {logs} for a full etcd, a slow disk, or peer addresses that the PD members cannot reach",
     ),
     StateRule(
         "pd-leader-unreachable",
@@ -299,7 +315,8 @@ STATE_RULES: tuple[StateRule, ...] = (
         progress.detect_not_serving,
         "{who} {is} running but not serving requests: {found}",
         NO_DATA_LOST,
-        "check its log ({logs}), then {restart}",
+        "check the network and firewall between clients and {first}, then check {logs} for a hung disk or a recovery "
+        "in progress; restarting helps with none of these",
     ),
     StateRule(
         "replica-behind",
@@ -307,7 +324,7 @@ STATE_RULES: tuple[StateRule, ...] = (
         progress.detect_lagging_replica,
         "replication is lagging or stuck: {found}",
         f"{NO_DATA_LOST}, but recent writes are under-replicated",
-        f"wait with {WAIT_COMMAND}; if the lag persists, check {{logs}}, then {{revive}}",
+        f"wait with {WAIT_COMMAND}; if the lag persists, check its disk, its network and {{logs}}",
     ),
     StateRule(
         "cpu-starved",
@@ -324,7 +341,8 @@ STATE_RULES: tuple[StateRule, ...] = (
         progress.detect_startup_hang,
         "{who} {is} stuck during start-up: no progress for {found}",
         "its data is unchanged, because it has not started serving",
-        "check its log ({logs}), then {restart}",
+        "check {logs}, and whether the process is reading its disk (`iostat -x 1`); a recovery can be silent for "
+        "many minutes and begins again at every start, so interrupt only an idle process",
     ),
     StateRule(
         "slow-start",

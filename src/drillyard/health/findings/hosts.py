@@ -5,6 +5,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Iterator
 
+from drillyard.health.causes.exit_rules import REMOVED_STORE_FIX
 from drillyard.health.findings.rule import (
     REDUCED_TOLERANCE,
     UNRESPONSIVE,
@@ -102,7 +103,7 @@ def retired_store(survey: Survey) -> Iterator[Match]:
                 (store.name,),
                 f"{store.name} was permanently removed from the cluster, but is still listed as a member",
                 survey.pd_ctl("store --state Tombstone"),
-                f"if it was decommissioned on purpose: {survey.act('forget', member=store.name)}",
+                REMOVED_STORE_FIX,
             )
 
 
