@@ -9,23 +9,28 @@ scheduler methods wait until every configured scheduler has been loaded.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection
+import re
+from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 from urllib.parse import quote
 
 from drillyard.clients import calls, response_parsing
 from drillyard.clients.calls import CallFailed, Dial
+from drillyard.clients.http import HttpClient
 from drillyard.clients.pd_requests import (
     RETRY_S,
     RETRY_TIMEOUT_S,
     PdHttpError,
+    PdLeaderTransport,
     PdMemberTransport,
     PdRequest,
     PdTransport,
 )
+from drillyard.clients.pd_throttling import SharedRead
 from drillyard.model.observation import ObservedCount, ObservedPdHealth, ObservedStore
+from drillyard.model.placement_rules import PlacementRule, RequiredVoters
 from drillyard.system.waiting import Clock, Deadline
 
 EVICTION, GRANT = "evict-leader-scheduler", "grant-leader-scheduler"
@@ -34,7 +39,12 @@ SLOW_EVICTION = "evict-slow-store-scheduler"
 MAX_SCHEDULER_LOAD_S = 330.0
 FOLLOWER_HEADER = ("PD-Allow-follower-handle", "true")  # the member answers itself instead of forwarding the request
 QUICK_READ_TIMEOUT_S = 2.5
-CHECK_BYTES = 64 << 10
+SHORT_LIST = 1024  # a region list up to this length is cheap for PD
+MAX_LIST_BYTES = 4 << 20  # how much to read of a region list that has no limit parameter; about 8,000 regions
+LONG_LIST_TIMEOUT_S = 3.0
+GAUGE_INTERVAL_S = 10.0  # how often PD updates the region counts in its metrics
+RULES_PER_S = 100  # the placement rules are reused for one second per this many rules
+_REGION_GAUGE = re.compile(rb'\npd_regions_status\{type="([a-z-]+)-count"\} (\d{1,18}(?:\.\d+)?(?:e\+\d\d)?)(?=\n)')
 REMOVAL_ATTEMPTS = 3  # attempts to remove a scheduler; PD's leader may change between the check and the removal
 
 
@@ -66,16 +76,36 @@ class SchedulerEntry:
         return f"{self.name}-{self.store_id}" if self.store_id else self.name
 
 
+@dataclass(frozen=True, slots=True)
+class RegionList:
+    """The length of one of PD's region lists, and the entries that were read."""
+
+    count: int
+    entries: Sequence[Any]
+
+
+@dataclass(frozen=True, slots=True)
+class ReplicationSettings:
+    max_replicas: int
+    uses_rules: bool  # placement rules take precedence over `max_replicas`
+
+
 class PdApi:
     def __init__(self, requests: PdTransport, clock: Clock, loading_s: float = RETRY_TIMEOUT_S) -> None:
         self._requests = requests
         self._clock = clock
         self._loading_s = loading_s
+        self._member: HttpClient | None = None  # reads the metrics if this client is for a single member
+        self._gauges = SharedRead(self._fetch_region_gauges, lambda _: GAUGE_INTERVAL_S)
+        self._rules = SharedRead(self._fetch_rules, lambda found: found[0] // RULES_PER_S)
+        self.listed_regions = 0  # running total for `regions` and `regions_in_check`
 
     @classmethod
     def for_member(cls, address: str, dial: Dial, timeout_s: float) -> PdApi:
         """Create a client that queries a single member without retries. The caller must close it."""
-        return cls(PdMemberTransport(address, dial, timeout_s), Clock())
+        api = cls(PdMemberTransport(address, dial, timeout_s), Clock())
+        api._member = HttpClient(address, dial)
+        return api
 
     def with_long_scheduler_wait(self) -> PdApi:
         """Return a client with a timeout long enough for any new PD leader to finish loading its schedulers."""
@@ -83,6 +113,8 @@ class PdApi:
 
     def close(self) -> None:
         self._requests.close()
+        if self._member is not None:
+            self._member.close()
 
     async def request(self, method: str, path: str, body: object = None) -> Any:
         """Send a request that is safe to retry, and return PD's JSON response."""
@@ -167,7 +199,7 @@ class PdApi:
     async def stores(self, *, with_tombstones: bool = False) -> tuple[ObservedStore, ...]:
         path = "/stores?state=0&state=1&state=2" if with_tombstones else "/stores"
         return tuple(
-            response_parsing.parse_store(entry) for entry in response_parsing.as_list(await self._get(path, "stores"))
+            _parse_store_with_usage(entry) for entry in response_parsing.as_list(await self._get(path, "stores"))
         )
 
     async def remove_store(self, store_id: int, *, is_destroyed: bool = False) -> Any:
@@ -193,31 +225,76 @@ class PdApi:
 
     async def regions(self, limit: int, start: bytes = b"") -> list[Any]:
         """Return up to `limit` regions in key order. This uses `/regions/key` because `/regions` ignores the limit."""
-        return response_parsing.as_list(await self._get(f"/regions/key?key={quote(start)}&limit={limit}", "regions"))
+        found = response_parsing.as_list(await self._get(f"/regions/key?key={quote(start)}&limit={limit}", "regions"))
+        self.listed_regions += len(found)
+        return found
 
     async def region_count(self) -> int:
         return response_parsing.as_int(await self._get("/regions/count", "count"))
 
-    async def count_regions_in_check(self, kind: str, most_named: int, ignored: Collection[int] = ()) -> ObservedCount:
+    async def count_regions_in_range(self, start: bytes, end: bytes) -> int:
+        """Count the regions in a key range. With the `count` parameter, PD does not visit them."""
+        path = f"/stats/region?start_key={quote(start)}&end_key={quote(end)}&count"
+        return response_parsing.as_int(await self._get(path, "count"))
+
+    async def count_regions_in_check(self, kind: str, most_named: int) -> ObservedCount:
         """Count the regions that PD lists at `/regions/check/<kind>`, and include up to `most_named` region IDs.
 
-        The list can contain every region and PD has no limit parameter, so only the first `CHECK_BYTES` are read.
-
-        A region is not counted if all of its pending and down peers are on stores in `ignored`. If the list was
-        truncated, the number of such regions is extrapolated from the part that was read.
+        On a large cluster, the count comes from `region_gauge`, and the regions of a long list are not named.
         """
-        body = await self._requests.send(PdRequest("GET", f"/regions/check/{kind}", head_bytes=CHECK_BYTES))
-        read, count = (
-            response_parsing.as_list(response_parsing.optional_field(body, "regions")),
+        if await self.region_count() > SHORT_LIST:
+            count = await self.region_gauge(kind)
+            if not most_named or count > SHORT_LIST:
+                return ObservedCount(count)
+        listed = await self.regions_in_check(kind)
+        named = map(response_parsing.parse_region, listed.entries[:most_named])
+        return ObservedCount(listed.count, tuple(region.region_id for region in named))
+
+    async def regions_in_check(self, kind: str) -> RegionList:
+        """Read `/regions/check/<kind>`. PD builds the whole list, so check `region_gauge` first on a large cluster."""
+        listed = await self._read_region_list(f"/regions/check/{kind}")
+        self.listed_regions += listed.count
+        return listed
+
+    async def sample_regions_in_check(self, kind: str) -> RegionList:
+        """Like `regions_in_check`, for a list that is known to be long. The caller must limit how often it asks."""
+        listed = await self._read_region_list(f"/regions/check/{kind}", LONG_LIST_TIMEOUT_S)
+        return replace(listed, entries=listed.entries[:SHORT_LIST])
+
+    async def regions_on_store(self, store_id: int) -> RegionList:
+        """Read the regions that have a replica on a store. A real PD starts with the regions that the store leads."""
+        return await self._read_region_list(f"/regions/store/{store_id}", LONG_LIST_TIMEOUT_S)
+
+    async def _read_region_list(self, path: str, timeout_s: float | None = None) -> RegionList:
+        body = await self._requests.send(PdRequest("GET", path, timeout_s=timeout_s, head_bytes=MAX_LIST_BYTES))
+        return RegionList(
             response_parsing.as_int(response_parsing.required_field(body, "count")),
+            response_parsing.as_list(response_parsing.optional_field(body, "regions")),
         )
-        counting = [one for one in read if not ignored or response_parsing.lagging_store_ids(one).difference(ignored)]
-        named = counting[:most_named]
-        return ObservedCount(
-            count * len(counting) // len(read) if read else count,
-            tuple(response_parsing.as_int(response_parsing.required_field(region, "id")) for region in named),
-            tuple(sorted({store_id for region in named for store_id in response_parsing.lagging_store_ids(region)})),
-        )
+
+    async def region_gauge(self, kind: str) -> int:
+        """Return the length of `/regions/check/<kind>` from the PD leader's metrics. It can be 20 seconds old."""
+        gauges, name = await self._gauges(), f"{kind.removesuffix('-region')}-region"
+        if name not in gauges:
+            raise CallFailed(calls.MALFORMED, f"PD's metrics have no {name}-count")
+        return gauges[name]
+
+    async def _fetch_region_gauges(self) -> dict[str, int]:
+        client = self._member or await self._connect_to_leader()
+        page = await client.get("/metrics", timeout_s=QUICK_READ_TIMEOUT_S)
+        if page.status != 200:
+            raise PdHttpError(client.address, page)
+        return {name.decode(): int(float(value)) for name, value in _REGION_GAUGE.findall(page.body)}
+
+    async def _connect_to_leader(self) -> HttpClient:
+        """Return an HTTP client for the PD leader, for requests that followers do not forward."""
+        if isinstance(self._requests, PdLeaderTransport):
+            urls = response_parsing.as_list(await self._get("/leader", "client_urls"))
+            pds = await self._requests.running()
+            for url in urls:
+                if (address := str(url).rpartition("//")[2].rstrip("/")) in pds.addresses:
+                    return pds.client(address)
+        raise CallFailed(calls.NO_LEADER, "the PD leader is not among the running members")
 
     async def move_leader(self, region_id: int, store_id: int) -> Any:
         order = {"name": "transfer-leader", "region_id": region_id, "to_store_id": store_id}
@@ -236,7 +313,26 @@ class PdApi:
         await self.request("POST", "/config", {name: value})
 
     async def max_replicas(self) -> int:
-        return response_parsing.as_int(await self._get("/config/replicate", "max-replicas"))
+        return (await self.replication_settings()).max_replicas
+
+    async def replication_settings(self) -> ReplicationSettings:
+        found = await self._get("/config/replicate")
+        replicas = response_parsing.as_int(response_parsing.required_field(found, "max-replicas"))
+        return ReplicationSettings(replicas, found.get("enable-placement-rules") in ("true", True))
+
+    async def required_voters(self) -> RequiredVoters:
+        """Return the voters that the placement rules require. PD rejects the request if the rules are disabled."""
+        return (await self._rules())[1]
+
+    async def _fetch_rules(self) -> tuple[int, RequiredVoters]:
+        rules = [
+            _parse_rule(group, rule)
+            for group in response_parsing.as_list(await self._get("/config/placement-rule"))
+            for rule in response_parsing.as_list(response_parsing.required_field(group, "rules"))
+        ]
+        if not rules:
+            raise CallFailed(calls.MALFORMED, "PD lists no placement rules")
+        return len(rules), RequiredVoters.from_rules(rules)
 
     # ---- schedulers ----
 
@@ -249,6 +345,11 @@ class PdApi:
             found += [SchedulerEntry(name, int(store), _has_ranges(ranges)) for store, ranges in parts]
             found += [] if parts else [SchedulerEntry(name)]
         return tuple(found)
+
+    async def evicted_stores(self) -> tuple[int, ...]:
+        """Return the IDs of the stores whose leaders are evicted on request. PD rejects this if there are none."""
+        stores = await self._get(f"/scheduler-config/{EVICTION}/list", "store-id-ranges")
+        return tuple(int(store) for store in stores if store.isdecimal()) if isinstance(stores, dict) else ()
 
     async def evicted_slow_stores(self) -> tuple[int, ...]:
         """Return the IDs of the stores whose leaders the slow-store scheduler has evicted.
@@ -333,3 +434,35 @@ class PdApi:
 
 def _has_ranges(ranges: Any) -> bool:
     return any(one.get("start-key") or one.get("end-key") for one in response_parsing.as_list(ranges))
+
+
+def parse_key_range(entry: Any) -> tuple[bytes, bytes]:
+    """Return the start and end key of a region or a placement rule."""
+    try:
+        start, end = (bytes.fromhex(response_parsing.required_field(entry, name)) for name in ("start_key", "end_key"))
+    except (TypeError, ValueError) as error:
+        raise CallFailed(calls.MALFORMED, f"invalid key in the response: {error}") from error
+    return start, end
+
+
+def _parse_rule(group: Any, rule: Any) -> PlacementRule:
+    start, end = parse_key_range(rule)
+    return PlacementRule(
+        group_index=response_parsing.as_int(group.get("group_index", 0)),
+        group=str(group.get("group_id")),
+        index=response_parsing.as_int(rule.get("index", 0)),
+        name=str(rule.get("id")),
+        count=response_parsing.as_int(rule.get("count")),
+        start=start,
+        end=end,
+        is_learner=rule.get("role") == "learner",
+        overrides_rules=rule.get("override") is True,
+        overrides_groups=group.get("group_override") is True,
+    )
+
+
+def _parse_store_with_usage(entry: Any) -> ObservedStore:
+    store = response_parsing.parse_store(entry)
+    learners, used = (response_parsing.optional_field(entry["status"], name) for name in ("learner_count", "used_size"))
+    size = None if used is None else response_parsing.parse_size(used)
+    return replace(store, learner_count=response_parsing.as_int(learners or 0), used=size)

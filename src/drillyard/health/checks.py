@@ -10,9 +10,9 @@ contradicts that view, and is unknown if the view cannot be confirmed.
 The `replicated` check uses PD's counters and region check endpoints, so its cost does not grow with the number of
 regions. It has three conditions:
 
-- The stores' leader counts add up to the number of regions.
-- The stores' peer counts add up to regions × replicas.
-- No region has a missing, pending, down or learner peer.
+- Every region has a leader.
+- The voters add up to the number that the placement rules require.
+- No region has a missing, pending or down voter. Learners are ignored (see `probes.replication`).
 
 PD learns about some problems late or never, so the last probes query the members directly (see `health.replicas`).
 Their results can fail a check that passed on PD's data alone.
@@ -31,6 +31,8 @@ from drillyard.health.replicas import (
     find_cut_links,
     find_lagging_followers,
     lag_reported_by_pd,
+    placement_totals,
+    required_voter_counts,
 )
 from drillyard.model.member import DeployedMember, EndedBy
 from drillyard.model.observation import (
@@ -363,43 +365,25 @@ def _store_problems(
 
 
 def has_too_few_replicas(observation: Observation) -> bool:
-    """True if PD's counters show that a region has fewer replicas than configured."""
+    """True if PD's counters show that a region has fewer voters than configured."""
     missing = observation.cluster_answer(Probe.MISS_PEER, ObservedCount)
-    peers, wanted = _replica_counts(observation)
-    return peers < wanted or (missing is not None and missing.count > 0)
-
-
-def _replica_counts(observation: Observation) -> tuple[int, int]:
-    """Return the actual and the expected total number of replicas, or (0, 0) if they are unknown."""
-    regions = observation.cluster_answer(Probe.REGION_COUNT, ObservedCount)
-    replicas = observation.cluster_answer(Probe.MAX_REPLICAS, ObservedCount)
-    stores = observation.cluster_answer(Probe.STORES, ObservedStores)
-    if regions is None or replicas is None or stores is None:
-        return 0, 0
-    current = observation.store_names()
-    return sum(
-        store.region_count for store in stores.stores if store.store_id in current
-    ), regions.count * replicas.count
+    totals = placement_totals(observation)
+    return (totals is not None and totals.voters < totals.wanted) or (missing is not None and missing.count > 0)
 
 
 def _check_replicated(observation: Observation) -> Iterable[UnmetCondition]:
     regions = observation.cluster_answer(Probe.REGION_COUNT, ObservedCount)
     stores = observation.cluster_answer(Probe.STORES, ObservedStores)
-    yield from _missing_cluster_results(observation, PROBES_BY_CHECK[HealthCheck.REPLICATED])
+    optional = [reading.probe for reading in observation.readings_for(Probe.PLACEMENT)]
+    yield from _missing_cluster_results(observation, (*PROBES_BY_CHECK[HealthCheck.REPLICATED], *optional))
     if regions is not None and regions.count == 0:
         yield UnmetCondition("PD has no regions yet", reading=observation.cluster_reading(Probe.REGION_COUNT))
-    if regions is not None and stores is not None:
-        reading = observation.cluster_reading(Probe.STORES)
-        leaders = sum(store.leader_count for store in stores.stores)
-        if leaders < regions.count:
-            yield UnmetCondition(
-                f"{regions.count - leaders} of {_format_region_count(regions.count)} without a leader", reading=reading
-            )
-        peers, wanted = _replica_counts(observation)
-        if peers < wanted:
-            yield UnmetCondition(
-                f"{_format_region_count(regions.count)} with {peers} of {wanted} replicas", reading=reading
-            )
+    if regions is not None and stores is not None and (totals := placement_totals(observation)) is not None:
+        reading, all_regions = observation.cluster_reading(Probe.STORES), _format_region_count(regions.count)
+        if totals.leaderless:
+            yield UnmetCondition(f"{totals.leaderless} of {all_regions} without a leader", reading=reading)
+        if totals.voters < totals.wanted:
+            yield UnmetCondition(f"{all_regions} with {totals.voters} of {totals.wanted} replicas", reading=reading)
             yield from _attach_reading(reading, _space_problems(observation, stores))
     is_counted = False
     for check in REGION_CHECKS:
@@ -658,9 +642,8 @@ def _pd_leader_name(observation: Observation) -> str:
 
 
 def _format_voter_count(observation: Observation) -> str:
-    replicas = observation.cluster_answer(Probe.MAX_REPLICAS, ObservedCount)
-    count = replicas.count if replicas is not None else 0
-    return "1 voter" if count == 1 else f"{count} voters"
+    counts = required_voter_counts(observation)
+    return "1 voter" if counts == (1,) else f"{' or '.join(map(str, counts))} voters"
 
 
 def _describe_heartbeat(store: ObservedStore, age_s: float) -> str:

@@ -3,7 +3,8 @@
 An incident has a stable key, such as `store-down/tikv1`, and records when the problem was first and last seen.
 
 An exited or paused member opens an incident immediately. Other symptoms, such as a lagging replica or a slow
-response, also occur briefly in healthy clusters, so they must persist first (see `MIN_DURATION_S`).
+response, also occur briefly in healthy clusters, so they must persist first (see `MIN_DURATION_S`). An orderly
+restart opens no incident unless it takes too long or clients are affected (see `restarts`).
 
 An incident closes only on positive evidence, such as the member responding again. A failure to query PD is not such
 evidence, and is tracked as a separate incident with the key `blind`. To rule out stale data, the evidence must come
@@ -18,13 +19,17 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 
-from drillyard.health.replicas import blocking_full_stores, failed_writes, find_lagging_followers
+from drillyard.health.checks import has_too_few_replicas
+from drillyard.health.replicas import blocking_full_stores, failed_writes, find_lagging_followers, lag_reported_by_pd
+from drillyard.health.restarts import find_restarting_members
 from drillyard.model.member import DeployedMember
 from drillyard.model.observation import (
     REGION_CHECKS,
     Observation,
     ObservedCount,
     ObservedDataPath,
+    ObservedPlacement,
+    ObservedStore,
     ObservedStores,
     ObservedTimestamps,
     Probe,
@@ -56,6 +61,8 @@ MIN_DURATION_S: Mapping[Symptom, float] = {
 }
 UNRESPONSIVE_S = 5.0  # a running member counts as down after being unresponsive for this long
 SLOW_S = 0.5  # latency above which a probe write counts as slow
+# The free space at which a disk that is mostly filled by other programs is still fine. TiKV itself reserves 5 %.
+AMPLE_BYTES, AMPLE_FRACTION = 32 << 30, 0.1
 
 
 class IncidentChange(StrEnum):
@@ -138,7 +145,7 @@ class OpenIncidents:
         for key, finding in findings.items():
             known = incidents.get(key) or Incident(finding, at, at)
             lasts = at - known.first >= _min_duration_s(finding)
-            if lasts and not known.is_open:
+            if lasts and not known.is_open and not _is_due_to_restart(finding, observation):
                 known = replace(known, is_open=True)
                 opened.append(IncidentEvent(at, IncidentChange.OPENED, known))
             incidents[key] = known
@@ -147,6 +154,15 @@ class OpenIncidents:
 
 def _min_duration_s(finding: Finding) -> float:
     return 0.0 if finding.is_certain else MIN_DURATION_S.get(finding.symptom, UNRESPONSIVE_S)
+
+
+def _is_due_to_restart(finding: Finding, observation: Observation) -> bool:
+    if finding.symptom in (Symptom.PD_DOWN, Symptom.STORE_DOWN):
+        return finding.member in find_restarting_members(observation)
+    if finding.symptom is not Symptom.UNDER_REPLICATED or has_too_few_replicas(observation):
+        return False
+    late = {*lag_reported_by_pd(observation), *(name for _, name in find_lagging_followers(observation))}
+    return bool(late) and late <= find_restarting_members(observation)
 
 
 # ---- Findings in a single observation ----
@@ -175,7 +191,8 @@ def checked_incident_keys(observation: Observation) -> Iterable[str]:
         yield Symptom.BLIND
         for member in observation.started.members_with_role(Role.TIKV):
             yield f"{Symptom.LOW_SPACE}/{member.name}"
-    if all(observation.cluster_answer(probe, ObservedCount) is not None for probe in REGION_CHECKS):
+    is_counted = all(observation.cluster_answer(probe, ObservedCount) is not None for probe in REGION_CHECKS)
+    if is_counted and not any(reading.failure for reading in observation.readings_for(Probe.PLACEMENT)):
         yield Symptom.UNDER_REPLICATED
     if observation.cluster_answer(Probe.DATA_PATH, ObservedDataPath) is not None:
         yield Symptom.WRITES_FAIL
@@ -216,8 +233,13 @@ def _store_findings(observation: Observation) -> Iterable[Finding]:
     names = {member.address: member.name for member in observation.started.members_with_role(Role.TIKV)}
     for store in seen.stores if seen is not None else ():
         name = names.get(store.address, store.address)
-        if store.is_low_on_space:
+        if store.is_low_on_space and (not _has_room_to_grow(store) or has_too_few_replicas(observation)):
             yield Finding(Symptom.LOW_SPACE, f"{name} is low on space", name)
+
+
+def _has_room_to_grow(store: ObservedStore) -> bool:
+    """True if the store's data could double and still leave ample space, as on a large shared disk."""
+    return store.used is not None and store.available - store.used >= max(AMPLE_BYTES, AMPLE_FRACTION * store.capacity)
 
 
 def _region_findings(observation: Observation) -> Iterable[Finding]:
@@ -226,6 +248,8 @@ def _region_findings(observation: Observation) -> Iterable[Finding]:
     if short:
         regions = "1 region is" if short == 1 else f"{short} regions are"
         yield Finding(Symptom.UNDER_REPLICATED, f"{regions} under-replicated")
+    elif (totals := observation.cluster_answer(Probe.PLACEMENT, ObservedPlacement)) and totals.voters < totals.wanted:
+        yield Finding(Symptom.UNDER_REPLICATED, f"the regions have {totals.voters} of {totals.wanted} replicas")
     elif find_lagging_followers(observation):
         yield Finding(Symptom.UNDER_REPLICATED, "replicas are behind their leaders")
 

@@ -11,10 +11,10 @@ from drillyard.model.observation import (
     ObservedDataPath,
     ObservedDiskSpace,
     ObservedLinks,
+    ObservedPlacement,
     ObservedProgress,
     ObservedRegions,
     ObservedStores,
-    PeerRole,
     Probe,
     Reading,
 )
@@ -50,14 +50,15 @@ def find_lagging_followers(seen: Observation) -> dict[Link, str]:
 
 
 def lag_reported_by_pd(seen: Observation) -> dict[str, str]:
-    """Return a message for each member on which PD reports a pending or down replica."""
+    """Return a message for each member on which PD reports a pending or down voter."""
     names = seen.store_names()
     checks = filter(
         None, (seen.cluster_answer(check, ObservedCount) for check in (Probe.PENDING_PEER, Probe.DOWN_PEER))
     )
     store_ids = {store_id for check in checks for store_id in check.stores}
     for region in (seen.cluster_answer(Probe.REGIONS, ObservedRegions) or ObservedRegions(())).regions:
-        store_ids |= {peer.store_id for peer in region.peers if peer.peer_id in (*region.pending, *region.down)}
+        if peer_ids := (*region.pending, *region.down):
+            store_ids |= {peer.store_id for peer in region.voters if peer.peer_id in peer_ids}
     late = sorted(names[store_id] for store_id in store_ids if store_id in names)
     return {name: f"PD reports lagging replicas on {name}" for name in late}
 
@@ -71,10 +72,38 @@ def stores_with_unchecked_regions(seen: Observation) -> set[str]:
     return {seen.started.member_name_at(store.address) for store in stores.stores if store.region_count}
 
 
+def required_voter_counts(seen: Observation) -> tuple[int, ...]:
+    """Return the different numbers of voters that regions must have, in ascending order. Empty if unknown."""
+    if (reading := seen.cluster_reading(Probe.PLACEMENT)) is not None:
+        return reading.answer.voter_counts if isinstance(reading.answer, ObservedPlacement) else ()
+    replicas = seen.cluster_answer(Probe.MAX_REPLICAS, ObservedCount)
+    return (replicas.count,) if replicas is not None else ()
+
+
+def placement_totals(seen: Observation) -> ObservedPlacement | None:
+    """Return the leader and voter totals, or None if they are unknown.
+
+    If the placement probe does not apply, they follow from max-replicas and the stores' counters.
+    """
+    if seen.cluster_reading(Probe.PLACEMENT) is not None:
+        return seen.cluster_answer(Probe.PLACEMENT, ObservedPlacement)
+    regions = seen.cluster_answer(Probe.REGION_COUNT, ObservedCount)
+    listed = seen.cluster_answer(Probe.STORES, ObservedStores)
+    if regions is None or listed is None:
+        return None
+    current, counts = seen.store_names(), required_voter_counts(seen)
+    return ObservedPlacement(
+        leaderless=max(0, regions.count - sum(store.leader_count for store in listed.stores)),
+        voters=sum(store.region_count for store in listed.stores if store.store_id in current),
+        wanted=regions.count * min(counts, default=0),
+        voter_counts=counts,
+    )
+
+
 def spare_voters(seen: Observation) -> int:
-    """Return how many voters a fully replicated region can lose, or 0 if max-replicas is unknown."""
-    replicas = (seen.cluster_answer(Probe.MAX_REPLICAS, ObservedCount) or ObservedCount(1)).count
-    return replicas - quorum(replicas)
+    """Return how many voters every fully replicated region can lose, or 0 if that is unknown."""
+    voters = min(required_voter_counts(seen), default=1)
+    return max(0, voters - quorum(voters))
 
 
 def full_stores(seen: Observation) -> dict[str, str]:
@@ -120,7 +149,7 @@ def _needed_for_quorum(seen: Observation, members: set[str]) -> set[str]:
     needed = unread if len(unread) > spare_voters(seen) else set()
     names = seen.store_names()
     for region in (seen.cluster_answer(Probe.REGIONS, ObservedRegions) or ObservedRegions(())).regions:
-        voters = [names.get(peer.store_id) for peer in region.peers if peer.role is not PeerRole.LEARNER]
+        voters = [names.get(peer.store_id) for peer in region.voters]
         among = members.intersection(voters)
         if len(voters) - len(among) < quorum(len(voters)):
             needed |= among

@@ -21,7 +21,8 @@ Voters in an unknown state are evaluated twice, once as available and once as un
 the tolerance is unknown. Lost quorums and critical members come from the optimistic result, so those lists are
 correct but may be incomplete.
 
-Only a limited number of regions is fetched. The rest are assessed from the store states and PD's counters.
+Only a limited number of regions is fetched. The rest are assessed from the store states and PD's counters, and
+are searched for lost quorums while stores are unavailable (see `probes.lost_quorums`).
 """
 
 from __future__ import annotations
@@ -43,6 +44,8 @@ from drillyard.health.replicas import (
 )
 from drillyard.model.member import DeployedMember
 from drillyard.model.observation import (
+    NEW_CONFIG_ROLES,
+    OLD_CONFIG_ROLES,
     REGION_CHECKS,
     Observation,
     ObservedCount,
@@ -60,8 +63,6 @@ from drillyard.model.observation import (
 from drillyard.model.topology import Role
 
 MAX_LISTED = 3  # maximum number of regions, reasons or critical-member lines to list
-OLD_CONFIG_ROLES = {PeerRole.VOTER, PeerRole.DEMOTING_VOTER}
-NEW_CONFIG_ROLES = {PeerRole.VOTER, PeerRole.INCOMING_VOTER}
 SERVING = {"Up", "Offline"}  # an Offline store is being drained, and its replicas vote until they are moved
 NO_PD_ANSWERS = "no PD member is responding"
 UNCHECKED_REGIONS = "regions that were not checked may have no replica to spare"
@@ -391,7 +392,9 @@ def _tikv_tolerance(observation: Observation) -> FailureTolerance:
     cuts = find_cut_links(observation)
     groups = [
         group.with_cut_links(cuts)
-        for group in _group_regions(regions.regions, stores, find_lagging_followers(observation))
+        for group in _group_regions(
+            (*regions.regions, *regions.without_quorum), stores, find_lagging_followers(observation)
+        )
     ]
     voters = {name for group in groups for half in group.halves for name in half}
     running = {name for name in voters if _process_unusable_reason(observation, name) is None}
@@ -425,6 +428,11 @@ def _adjust_for_unchecked_regions(
             has_too_few_replicas(observation) or find_cut_links(observation) or find_lagging_followers(observation)
         )
     )
+    if is_plain and not away and margin.may_fail and margin.may_fail > (spare := spare_voters(observation)):
+        # A placement rule gives some of the unread regions fewer voters.
+        if spare:
+            return replace(margin, may_fail=spare)
+        is_plain = False
     if (is_plain and not away) or not (margin.may_fail or margin.others):
         return margin
     is_none_spare = margin.may_fail == 0 or (bool(away) and len(away) == spare_voters(observation))
@@ -445,6 +453,15 @@ def _find_service_risks(observation: Observation, stores: Collection[str]) -> It
     yield from (describe_cut_link(link) for link in find_cut_links(observation) if link[0] in stores)
     for name, links in observation.answers(Probe.LINKS, ObservedLinks).items():
         yield from (f"the link from {name} to {other} is slow" for other in links.slow if other in stores)
+
+
+def unavailable_stores(observation: Observation) -> list[ObservedStore]:
+    """Return the stores whose replicas do not count towards a quorum."""
+    listed = observation.cluster_reading(Probe.STORES)
+    if listed is None or not isinstance(listed.answer, ObservedStores):
+        return []
+    assessed = _assess_stores(observation, listed.answer, listed.answered_at)
+    return [store for store in listed.answer.stores if assessed[store.store_id].unusable is not None]
 
 
 def _assess_stores(observation: Observation, listed: ObservedStores, at: float) -> dict[int, _StoreAvailability]:

@@ -10,13 +10,13 @@ The `probes` package collects this data, and the `health` package evaluates it.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 from enum import Enum, StrEnum
 from typing import TypeVar
 
 from drillyard.model.member import DeployedMember
-from drillyard.model.topology import Role
+from drillyard.model.topology import Role, quorum
 
 
 class Probe(StrEnum):
@@ -41,6 +41,7 @@ class Probe(StrEnum):
     LEARNER_PEER = "learner-peer"
     DATA_PATH = "data-path"
     REGIONS = "regions"
+    PLACEMENT = "placement"
 
 
 EMULATOR_MARK = "drillyard"  # prefix of the git hash that emulated servers report
@@ -133,6 +134,8 @@ class ObservedStore:
     capacity: int = 0  # in bytes; 0 if unknown
     available: int = 0
     is_tiflash: bool = False
+    learner_count: int = 0  # included in `region_count`; older PD versions report none
+    used: int | None = None  # size of the store's own data, in bytes
 
     @property
     def name(self) -> str:
@@ -159,6 +162,7 @@ class ObservedStore:
 class ObservedStores:
     stores: tuple[ObservedStore, ...]  # TiKV stores only
     tiflash: tuple[ObservedStore, ...] = ()
+    evicted: tuple[int, ...] = ()  # IDs of the attached stores that went down after their leaders were evicted
 
 
 def store_at(stores: Iterable[ObservedStore], address: str) -> ObservedStore | None:
@@ -181,6 +185,27 @@ class ObservedCount:
     count: int
     regions: tuple[int, ...] = ()
     stores: tuple[int, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class ObservedPlacement:
+    """Totals over all regions: the regions without a leader, and the voters that exist and that the rules require.
+
+    `voter_counts` lists the different numbers of voters per region that the rules ask for, in ascending order.
+    """
+
+    leaderless: int
+    voters: int
+    wanted: int
+    voter_counts: tuple[int, ...]
+
+    @property
+    def shortfall(self) -> int:
+        return max(self.leaderless, self.wanted - self.voters)
+
+    @property
+    def text(self) -> str:
+        return f"{self.voters} of {self.wanted} voters, regions without a leader: {self.leaderless}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -249,6 +274,10 @@ class PeerRole(StrEnum):
     DEMOTING_VOTER = "DemotingVoter"
 
 
+OLD_CONFIG_ROLES = {PeerRole.VOTER, PeerRole.DEMOTING_VOTER}
+NEW_CONFIG_ROLES = {PeerRole.VOTER, PeerRole.INCOMING_VOTER}
+
+
 @dataclass(frozen=True, slots=True)
 class ObservedPeer:
     peer_id: int
@@ -270,6 +299,21 @@ class ObservedRegion:
     pending: tuple[int, ...] = ()
     down: tuple[int, ...] = ()
 
+    @property
+    def voters(self) -> list[ObservedPeer]:
+        return [peer for peer in self.peers if peer.role is not PeerRole.LEARNER]
+
+    def count_voters(self, ignored_stores: Collection[int] = ()) -> int:
+        """Count the voters. During joint consensus, this is the size of the smaller configuration."""
+        return min(len(stores.difference(ignored_stores)) for stores in self._configurations())
+
+    def has_quorum_without(self, store_ids: Collection[int]) -> bool:
+        return all(len(stores.difference(store_ids)) >= quorum(len(stores)) for stores in self._configurations())
+
+    def _configurations(self) -> Iterable[set[int]]:
+        for roles in (OLD_CONFIG_ROLES, NEW_CONFIG_ROLES):
+            yield {peer.store_id for peer in self.peers if peer.role in roles}
+
 
 @dataclass(frozen=True, slots=True)
 class ObservedRegions:
@@ -277,6 +321,7 @@ class ObservedRegions:
 
     regions: tuple[ObservedRegion, ...]
     is_complete: bool = True
+    without_quorum: tuple[ObservedRegion, ...] = ()  # regions beyond the limit that were found to have no quorum
 
 
 Answer = (
@@ -289,6 +334,7 @@ Answer = (
     | ObservedCount
     | ObservedDataPath
     | ObservedRegions
+    | ObservedPlacement
     | ObservedProgress
     | ObservedLinks
     | ObservedDiskSpace
@@ -319,6 +365,7 @@ _ANSWER_TYPES: dict[Probe, type] = {
     Probe.STORES: ObservedStores,
     Probe.DATA_PATH: ObservedDataPath,
     Probe.REGIONS: ObservedRegions,
+    Probe.PLACEMENT: ObservedPlacement,
     Probe.LINKS: ObservedLinks,
     Probe.SPACE: ObservedDiskSpace,
     Probe.LEADER_WRITE: ObservedDataPath,

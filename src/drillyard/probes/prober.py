@@ -15,7 +15,7 @@ import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from dataclasses import dataclass, replace
-from functools import partial
+from functools import cache, partial
 from typing import Any
 
 from drillyard.clients import calls, response_parsing
@@ -23,8 +23,9 @@ from drillyard.clients.calls import CallFailed, Dial
 from drillyard.clients.http import HttpClient
 from drillyard.clients.pd import PdClient
 from drillyard.clients.pd_api import PdApi
+from drillyard.clients.pd_throttling import RegionBudget
 from drillyard.clients.tikv import AttemptResult, CallResult, RawClient
-from drillyard.model.member import DeployedMember
+from drillyard.model.member import EMULATED, DeployedMember
 from drillyard.model.observation import (
     CONFIRM_DELETE_STEP,
     REGION_CHECKS,
@@ -38,7 +39,6 @@ from drillyard.model.observation import (
     ObservedRegions,
     ObservedStores,
     ObservedTimestamps,
-    PeerRole,
     Probe,
     ProbeFailure,
     Reading,
@@ -47,7 +47,9 @@ from drillyard.model.observation import (
 from drillyard.model.topology import Role, safe_name
 from drillyard.probes.leaders import REGIONS_PER_PAGE, LeaderProbe, fetch_region_page
 from drillyard.probes.links import LinkProbe
+from drillyard.probes.lost_quorums import LostQuorumSearch
 from drillyard.probes.readings import HANG_FAILURES, check_running, step_result, take_reading
+from drillyard.probes.replication import LongListSamples, ReplicationProbe
 from drillyard.probes.space import SpaceProbe
 from drillyard.probes.unchanged_links import ConnectivityCache, NetworkVersion
 from drillyard.system import environment
@@ -55,7 +57,8 @@ from drillyard.wire.keys import PROBE_PREFIX
 
 # Clusters larger than this can exceed a limit of 256 open files, because each member needs several connections.
 MANY_MEMBERS = 16
-MAX_LISTED_REGIONS = 5
+# The average rate at which probe cycles may make PD list the regions of a large cluster, and the burst above that rate.
+LISTED_REGIONS_PER_S, LISTING_BURST = 400, 4096
 WRITE_TIMEOUT_FACTOR = 4  # timeout for a write and its reads, as a multiple of the request timeout
 HANGING_WRITE_S = 1.0  # maximum write timeout when a member is known to hang
 HUNG_CLEANUP_TIMEOUT_S = 0.3  # timeout for deleting the probe key from a hung store
@@ -95,6 +98,11 @@ class Prober:
         self._links = LinkProbe(self._apis, now, timeout_s, dial, network_version)
         self._health_lists = ConnectivityCache(network_version)
         self._space = SpaceProbe(self._statuses, now, 2 * timeout_s)
+        self._samples = LongListSamples()
+        self._lost_quorums = LostQuorumSearch()
+        self._budget = RegionBudget(LISTED_REGIONS_PER_S, LISTING_BURST)
+        self._charged_regions = 0
+        self._is_large = False
         # The first page of PD's latest region list. It is kept because a `Reading` omits the regions' key ranges.
         self._page: list[Any] = []
         self._key = PROBE_PREFIX + nonce
@@ -117,6 +125,15 @@ class Prober:
             self._apis[name].close()
         for status in self._statuses.values():
             status.close()
+
+    async def wait_for_budget(self) -> None:
+        """Delay the next probe cycle on a large cluster, in proportion to the regions that PD has had to list."""
+        listed = sum(api.listed_regions for api in self._apis.values())
+        if self._is_large:
+            self._budget.spend(listed - self._charged_regions)
+        self._charged_regions = listed
+        if wait_s := self._budget.wait_s:
+            await asyncio.sleep(wait_s)
 
     # ---- Probes for each health check ----
 
@@ -160,7 +177,10 @@ class Prober:
     async def probe_stores(self, seen: Observation) -> tuple[Reading, ...]:
         """Fetch PD's store list, and the status of each store that has not been probed yet."""
         return await _gather_readings(
-            [*self._leader_queries(seen, {Probe.STORES: self._fetch_stores}), *self._store_status_queries(seen)]
+            [
+                *self._leader_queries(seen, {Probe.STORES: partial(self._fetch_stores, seen)}),
+                *self._store_status_queries(seen),
+            ]
         )
 
     def _store_status_queries(self, seen: Observation) -> list[Coroutine[Any, Any, Reading]]:
@@ -171,17 +191,18 @@ class Prober:
         ]
 
     async def probe_region_counts(self, seen: Observation) -> tuple[Reading, ...]:
-        tiflash = {
-            store.store_id
-            for store in (seen.cluster_answer(Probe.STORES, ObservedStores) or ObservedStores(())).tiflash
-        }
-        counts: dict[Probe, PdQuery] = {
-            check: partial(self._fetch_region_check, check, tiflash) for check in REGION_CHECKS
-        }
-        if tiflash:
-            counts[Probe.LEARNER_PEER] = partial(self._count_tikv_learners, seen)
-        asked = {Probe.REGION_COUNT: self._fetch_region_count, Probe.MAX_REPLICAS: self._fetch_max_replicas, **counts}
-        return await _gather_readings(self._leader_queries(seen, asked))
+        leader = self._most_reported_leader(seen)
+        is_real = any(member.name == leader and member.kind != EMULATED for member in self._started.members)
+        replication = cache(lambda pd: ReplicationProbe(seen, self._apis[pd], self._samples, is_emulated=not is_real))
+
+        async def query(probe: Probe, pd: str) -> Answer:
+            return await replication(pd).query(probe)
+
+        probes = (Probe.REGION_COUNT, Probe.MAX_REPLICAS, *REGION_CHECKS, *([Probe.PLACEMENT] if is_real else []))
+        readings = await _gather_readings(self._leader_queries(seen, {one: partial(query, one) for one in probes}))
+        if isinstance(regions := readings[0].answer, ObservedCount):
+            self._is_large = is_real and regions.count > REGIONS_PER_PAGE
+        return readings
 
     async def probe_data_path(self, seen: Observation) -> tuple[Reading, ...]:
         """Write, read and delete the probe key.
@@ -199,17 +220,23 @@ class Prober:
     async def probe_replicas(self, seen: Observation, write_s: float | None = None) -> tuple[Reading, ...]:
         """Fetch the regions, then probe replication progress, links and free space.
 
-        If the region list is truncated, PD's counters are fetched to cover the rest. Nothing is written if `write_s`
-        is None.
+        Nothing is written if `write_s` is None.
         """
-        (regions,) = await _gather_readings(self._leader_queries(seen, {Probe.REGIONS: self._fetch_regions}))
+        regions, *counts = await self.probe_regions(seen)
         seen = seen.with_readings([regions])
-        is_cut = isinstance(regions.answer, ObservedRegions) and not regions.answer.is_complete
-        counts = await self.probe_region_counts(seen) if is_cut and not seen.cluster_reading(Probe.REGION_COUNT) else ()
         leaders, others = await asyncio.gather(
             self._probe_leaders(seen, regions, write_s), self.probe_links_and_space(seen)
         )
         return *counts, *leaders, *others
+
+    async def probe_regions(self, seen: Observation) -> tuple[Reading, ...]:
+        """Fetch the region list. If it is truncated, cover the rest with PD's counters and a lost-quorum search."""
+        (regions,) = await _gather_readings(self._leader_queries(seen, {Probe.REGIONS: self._fetch_regions}))
+        if not isinstance(listed := regions.answer, ObservedRegions) or listed.is_complete:
+            return (regions,)
+        counts = () if seen.cluster_reading(Probe.REGION_COUNT) else await self.probe_region_counts(seen)
+        lost = await self._lost_quorums.find(seen.with_readings(counts), self._apis[regions.member], listed.regions)
+        return replace(regions, answer=replace(listed, without_quorum=lost)), *counts
 
     async def _probe_leaders(self, seen: Observation, regions: Reading, write_s: float | None) -> list[Reading]:
         """Probe the region leaders, and return their results together with `regions` (the region list result).
@@ -246,7 +273,9 @@ class Prober:
 
     async def probe_stores_and_regions(self, seen: Observation) -> tuple[Reading, ...]:
         return await _gather_readings(
-            self._leader_queries(seen, {Probe.STORES: self._fetch_stores, Probe.REGIONS: self._fetch_regions})
+            self._leader_queries(
+                seen, {Probe.STORES: partial(self._fetch_stores, seen), Probe.REGIONS: self._fetch_regions}
+            )
         )
 
     def _leader_queries(
@@ -321,40 +350,21 @@ class Prober:
         first, second = await self._pds[pd].timestamps(cluster_id, 2, timeout_s=self._timeout_s)
         return ObservedTimestamps(first, second)
 
-    async def _fetch_stores(self, pd: str) -> Answer:
+    async def _fetch_stores(self, seen: Observation, pd: str) -> Answer:
         stores = await self._apis[pd].stores()
-        return ObservedStores(
-            *(tuple(store for store in stores if store.is_tiflash is wanted) for wanted in (False, True))
-        )
+        tikv, tiflash = (tuple(store for store in stores if store.is_tiflash is wanted) for wanted in (False, True))
+        down = {one.address for one in self._started.members if one.is_attached and not _can_respond(seen, one.name)}
+        evicted: tuple[int, ...] = ()
+        if drained := {store.store_id for store in tikv if store.address in down and not store.leader_count}:
+            with contextlib.suppress(CallFailed):
+                evicted = tuple(sorted(drained.intersection(await self._apis[pd].evicted_stores())))
+        return ObservedStores(tikv, tiflash, evicted)
 
     async def _fetch_store_status(self, store: str) -> Answer:
         answer = await self._statuses[store].get("/status", timeout_s=self._timeout_s)
         return SelfReportedHealth(
             answer.status == 200, "" if answer.status == 200 else f"HTTP {answer.status}: {answer.text}"
         )
-
-    async def _fetch_region_count(self, pd: str) -> Answer:
-        return ObservedCount(await self._apis[pd].region_count())
-
-    async def _fetch_max_replicas(self, pd: str) -> Answer:
-        return ObservedCount(await self._apis[pd].max_replicas())
-
-    async def _fetch_region_check(self, check: Probe, tiflash: set[int], pd: str) -> Answer:
-        ignored = tiflash if check in (Probe.PENDING_PEER, Probe.DOWN_PEER) else ()
-        return await self._apis[pd].count_regions_in_check(check.value, MAX_LISTED_REGIONS, ignored)
-
-    async def _count_tikv_learners(self, seen: Observation, pd: str) -> Answer:
-        """Count the regions that have a learner on a TiKV store, using the first page of PD's region list.
-
-        PD's own learner check cannot be used, because it includes every region that has a TiFlash replica.
-        """
-        names = seen.store_names()
-        found = [
-            region.region_id
-            for region in map(response_parsing.parse_region, await fetch_region_page(self._apis[pd]))
-            if any(peer.role is PeerRole.LEARNER and peer.store_id in names for peer in region.peers)
-        ]
-        return ObservedCount(len(found), tuple(found[:MAX_LISTED_REGIONS]))
 
     async def _fetch_regions(self, pd: str) -> Answer:
         self._page = await fetch_region_page(self._apis[pd])

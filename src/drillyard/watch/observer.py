@@ -40,6 +40,7 @@ from drillyard.model.observation import (
     Reading,
     SelfReportedHealth,
 )
+from drillyard.model.topology import DEFAULT_REPLICAS, Role
 from drillyard.probes.prober import Prober
 from drillyard.probes.processes import build_expected_state, process_readings
 from drillyard.runtimes.cluster_ids import record_cluster_id
@@ -124,7 +125,14 @@ class HealthObserver:
         await self._prober.close()
 
     async def observe(self, *, to_the_end: bool) -> ClusterStatus:
-        """Run one probe cycle. With `to_the_end`, run every probe even if an earlier check fails."""
+        """Run one probe cycle. With `to_the_end`, run every probe even if an earlier check fails.
+
+        On a large cluster, this first waits if the earlier cycles were expensive for PD.
+        """
+        await self._prober.wait_for_budget()
+        return await self._run_cycle(to_the_end=to_the_end)
+
+    async def _run_cycle(self, *, to_the_end: bool) -> ClusterStatus:
         self._cycles += 1
         deployment = await self._cluster.refresh()
         await self._refresh_prober(deployment)
@@ -160,16 +168,29 @@ class HealthObserver:
         poll_s = max(POLL_S, self._deployment.poll_s)
         found = await poll_until(check, Deadline.after(self._cluster.clock, timeout_s), wake=self._wake, poll_s=poll_s)
         if found is not None:
-            return found, True
+            return await self._with_regions(found), True
         last = self.last
         if last is None or self._cluster.clock.now() - last.observation.at > STALE_AFTER_TIMEOUTS * self._patience_s:
-            last = await self.observe(to_the_end=False)  # never report a stale status
+            last = await self._run_cycle(to_the_end=False)  # never report a stale status
         seen = last.observation
         if (
             seen.cluster_reading(Probe.DATA_PATH) is None
         ):  # a partition or a full disk may explain why an earlier check failed
             seen = seen.with_readings(await self._prober.probe_links_and_space(seen))
-        return replace(last, observation=seen, readiness=evaluate_health(seen)), False
+        return await self._with_regions(replace(last, observation=seen, readiness=evaluate_health(seen))), False
+
+    async def _with_regions(self, status: ClusterStatus) -> ClusterStatus:
+        """Add the regions to an incomplete cycle if they are needed to tell whether a quorum is lost."""
+        seen, stores = status.observation, status.deployment.members_with_role(Role.TIKV)
+        is_unclear = len(stores) > DEFAULT_REPLICAS and sum(store.is_down or store.paused for store in stores) > 1
+        if (
+            not is_unclear
+            or seen.cluster_reading(Probe.REGIONS)
+            or not seen.cluster_answer(Probe.STORES, ObservedStores)
+        ):
+            return status
+        seen = seen.with_readings(await self._prober.probe_regions(seen))
+        return replace(status, observation=seen, readiness=evaluate_health(seen))
 
     def ignore_exit(self, member: str, ended_at: float) -> None:
         """Do not count the member's exit at the time `ended_at` as a failure, provided that the member is running

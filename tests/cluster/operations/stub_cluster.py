@@ -176,9 +176,14 @@ class StubCluster:
         if leaf == "config/replicate":
             return {"max-replicas": world.max_replicas}
         if leaf.startswith("regions/check/"):
-            count = world.checks.get(leaf.rpartition("/")[2], 0)
-            return {"count": count, "regions": [{"id": 2 + n} for n in range(count)]}
+            count = world.checks.get(kind := leaf.rpartition("/")[2], 0)
+            return {"count": count, "regions": [self._unhealthy_region(2 + n, kind) for n in range(count)]}
         return {}
+
+    def _unhealthy_region(self, region_id: int, kind: str) -> dict[str, Any]:
+        region = self._region(region_id)
+        *others, last = region["peers"]
+        return region | {"miss-peer": {"peers": others}, "pending-peer": {"pending_peers": [last]}}[kind]
 
     def _region(self, region_id: int) -> dict[str, Any]:
         peers = [{"role_name": "Voter", "id": 10 * region_id + at, "store_id": at} for at in (1, 2, 3)]

@@ -83,7 +83,9 @@ def test_healthy_cluster_passes_all_checks() -> None:
 
 
 def test_every_probe_is_used_by_a_check() -> None:
-    late = dict.fromkeys((Probe.REGIONS, Probe.LINKS, Probe.SPACE, Probe.PROGRESS), HealthCheck.REPLICATED)
+    late = dict.fromkeys(
+        (Probe.REGIONS, Probe.LINKS, Probe.SPACE, Probe.PROGRESS, Probe.PLACEMENT), HealthCheck.REPLICATED
+    )
     late[Probe.LEADER_WRITE] = HealthCheck.DATA_PATH  # these probes run only on the members that they apply to
     for probe, gate in late.items():
         assert (

@@ -167,7 +167,7 @@ class StateReader:
         for key in self._watched:
             match key.split(".", 1):
                 case ["check", kind]:
-                    found[key] = str((await pd.count_regions_in_check(quote(kind, safe=""), 0)).count)
+                    found[key] = str((await pd.regions_in_check(quote(kind, safe=""))).count)
                 case ["region-count"]:
                     found[key] = str(await pd.region_count())
                 case ["region-of", place]:

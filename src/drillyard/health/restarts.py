@@ -1,0 +1,45 @@
+"""Recognises members that are being restarted in an orderly way, so that a rolling restart opens no incident.
+
+On a cluster that Drillyard manages, the journal records each restart. An attached cluster has no such record. There,
+the sign for a store is that its leaders were evicted first. PD members give no sign, so one of them may be down briefly
+while the others still have a quorum.
+"""
+
+from __future__ import annotations
+
+from drillyard.model.member import DeployedMember, EndedBy
+from drillyard.model.observation import Observation, ObservedStores, Probe, store_at
+from drillyard.model.topology import Role, quorum
+
+RESTART_S = 120.0  # time for a member to come back, and again for its replicas to catch up
+UNANNOUNCED_PD_RESTART_S = 30.0
+
+
+def find_restarting_members(seen: Observation) -> set[str]:
+    """Return the members that are restarting or have just restarted.
+
+    A restart is orderly only if one member of a role is down at a time, and the others can form a quorum.
+    """
+    processes, found = seen.answers(Probe.PROCESS, DeployedMember), set[str]()
+    for role in Role:
+        members = [member for member in seen.started.members_with_role(role) if member.name in processes]
+        down = sum(not processes[member.name].running or processes[member.name].paused for member in members)
+        if down <= 1 and len(members) > quorum(len(members)):
+            found.update(member.name for member in members if _is_restarting(seen, member, processes[member.name]))
+    return found
+
+
+def _is_restarting(seen: Observation, member: DeployedMember, process: DeployedMember) -> bool:
+    since_exit_s = seen.at - process.ended_at
+    is_recent = 0 <= seen.at - process.began_at < RESTART_S if process.running else since_exit_s < RESTART_S
+    if process.paused or not is_recent:
+        return False
+    if not process.is_attached:
+        return process.exit is not None and process.exit.by is EndedBy.RESTART
+    if process.running:
+        return True
+    if member.role is Role.PD:
+        return since_exit_s < UNANNOUNCED_PD_RESTART_S
+    listed = seen.cluster_answer(Probe.STORES, ObservedStores) or ObservedStores(())
+    store = store_at(listed.stores, member.address)
+    return store is not None and store.store_id in listed.evicted and seen.at - store.last_heartbeat < RESTART_S

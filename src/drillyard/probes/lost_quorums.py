@@ -1,0 +1,62 @@
+"""Searches a large cluster for regions that have lost their quorum, without listing all regions.
+
+Such a region has voters on unavailable stores, so only those stores' regions are listed. Stores that PD still credits
+with leaders come first, because a region without a quorum cannot elect a new leader. The search ends at the first store
+with a match. If it runs out of budget, it resumes in a later probe cycle.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+
+from drillyard.clients import response_parsing
+from drillyard.clients.calls import CallFailed
+from drillyard.clients.pd_api import PdApi
+from drillyard.clients.pd_throttling import RegionBudget
+from drillyard.health.checks import has_too_few_replicas
+from drillyard.health.replicas import spare_voters
+from drillyard.health.survivability import unavailable_stores
+from drillyard.model.observation import Observation, ObservedRegion, ObservedStore
+
+SEARCHED_REGIONS_PER_S = 200
+SEARCH_BURST = 8000
+
+
+class LostQuorumSearch:
+    def __init__(self) -> None:
+        self._budget = RegionBudget(SEARCHED_REGIONS_PER_S, SEARCH_BURST)
+        self._away: set[int] = set()
+        self._cleared: set[int] = set()  # stores that had no match
+        self._found: tuple[ObservedRegion, ...] = ()
+        self._source = (0, 0)  # the ID and region count of the store that had the matches
+
+    async def find(self, seen: Observation, pd: PdApi, known: Sequence[ObservedRegion]) -> tuple[ObservedRegion, ...]:
+        """Return some regions without a quorum, unless the regions in `known` already include one."""
+        stores = [store for store in unavailable_stores(seen) if store.region_count]
+        away = {store.store_id for store in stores}
+        if not away <= self._away:
+            self._cleared.clear()
+        self._away = away
+        if not away or not all(region.has_quorum_without(away) for region in known):
+            return ()
+        self._found = tuple(region for region in self._found if not region.has_quorum_without(away))
+        if not self._found or self._source not in {(store.store_id, store.region_count) for store in stores}:
+            with suppress(CallFailed):  # the unread regions are reported as unchecked
+                await self._search(pd, stores, 0 if has_too_few_replicas(seen) else spare_voters(seen))
+        return self._found
+
+    async def _search(self, pd: PdApi, stores: Sequence[ObservedStore], spare: int) -> None:
+        left = [store for store in stores if store.store_id not in self._cleared]
+        left.sort(key=lambda store: (-store.leader_count, store.region_count))
+        for position, store in enumerate(left):
+            # The last `spare` stores cannot break the quorum of a fully replicated region on their own.
+            if self._budget.wait_s or (len(left) - position <= spare and not store.leader_count and not self._found):
+                return
+            self._budget.spend(store.region_count)
+            regions = map(response_parsing.parse_region, (await pd.regions_on_store(store.store_id)).entries)
+            self._found = tuple(region for region in regions if not region.has_quorum_without(self._away))
+            if self._found:
+                self._source = store.store_id, store.region_count
+                return
+            self._cleared.add(store.store_id)

@@ -1,0 +1,47 @@
+"""An orderly restart opens no incident, unless it takes too long."""
+
+from dataclasses import replace
+
+import pytest
+
+from drillyard.health.incidents import OpenIncidents
+from drillyard.health.restarts import RESTART_S, UNANNOUNCED_PD_RESTART_S
+from drillyard.model.member import EndedBy
+from drillyard.model.observation import ObservedCount, Probe
+from tests.support.readiness_scenes import NOW, healthy_observation, make_process, stores_seen, with_response
+
+
+def exited(name, by, **more):
+    process = make_process(**{"running": False} | more, ended_at=NOW, by=by, is_attached=by is EndedBy.UNREACHED)
+    return with_response(Probe.PROCESS, process, name)
+
+
+EVICTED = with_response(Probe.STORES, replace(stores_seen(), evicted=(2,)))
+BACK = exited("tikv1", EndedBy.RESTART, running=True, started_at=NOW)
+LATE = with_response(Probe.PENDING_PEER, ObservedCount(1, (2,), stores=(2,)))
+
+
+@pytest.mark.parametrize(
+    ("changes", "key", "opens_after_s"),
+    [
+        ([exited("tikv1", EndedBy.RESTART)], "store-down/tikv1", RESTART_S),
+        ([exited("tikv1", EndedBy.STOP)], "store-down/tikv1", 0),
+        ([exited("tikv1", EndedBy.RESTART), exited("tikv2", EndedBy.RESTART)], "store-down/tikv1", 0),
+        ([exited("tikv1", EndedBy.RESTART, running=True, started_at=NOW, paused=True)], "store-down/tikv1", 0),
+        ([exited("tikv1", EndedBy.UNREACHED), EVICTED], "store-down/tikv1", RESTART_S),
+        ([exited("tikv1", EndedBy.UNREACHED)], "store-down/tikv1", 0),
+        ([exited("pd1", EndedBy.UNREACHED)], "pd-down/pd1", UNANNOUNCED_PD_RESTART_S),
+        ([exited("pd1", EndedBy.UNREACHED), exited("pd2", EndedBy.UNREACHED)], "pd-down/pd1", 0),
+        ([BACK, LATE], "under-replicated", RESTART_S),
+        ([LATE], "under-replicated", 30),
+        ([BACK, LATE, with_response(Probe.MISS_PEER, ObservedCount(1))], "under-replicated", 30),
+    ],
+)
+def test_when_the_incident_opens(changes, key, opens_after_s):
+    seen, state, opened = healthy_observation(), OpenIncidents(), {}
+    for change in changes:
+        seen = change(seen)
+    for second in range(0, 200, 5):
+        state, events = state.apply_observation(replace(seen, at=NOW + second))
+        opened |= {event.incident.key: second for event in events}
+    assert opened[key] == opens_after_s
