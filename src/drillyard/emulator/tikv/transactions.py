@@ -153,9 +153,11 @@ class TxnKv:
                 for released in outcome.released:
                     self._waits.wake_waiters(released)
 
-        with self._metrics.track_command(kind):
+        with self._metrics.track_command(kind) as record:
             outcome = await self._access.propose(request.context, build_txn_command(kind, request, **more), on_finished)
-        assert isinstance(outcome, TxnCommandResult)
+            assert isinstance(outcome, TxnCommandResult)
+            if kind == Kind.PREWRITE:
+                record.has_conflict = any(error.HasField("conflict") for error in outcome.answer.errors)
         self._traffic.keys_written += max(1, len(outcome.released))
         self._traffic.bytes_written += (size := request.ByteSize())
         if delay_s := self.delay_s(COMMAND_LABELS[kind], size):

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import dataclass
 
 from drillyard.emulator.host.metrics import Registry
 from drillyard.emulator.tikv.raft_metrics import LATENCY_BUCKETS
@@ -29,6 +30,11 @@ COMMAND_LABELS = {
 }
 
 
+@dataclass(slots=True)
+class CommandRecord:
+    has_conflict: bool = False  # TiKV counts a write conflict as an error, although the client gets a response
+
+
 class TxnMetrics:
     def __init__(self, metrics: Registry) -> None:
         self._loop = asyncio.get_running_loop()
@@ -43,7 +49,7 @@ class TxnMetrics:
         self._by_command = {
             command: (
                 durations.labels(kind),
-                [stages.labels(kind, stage) for stage in ("new", "write_finish", "error")],
+                [stages.labels(kind, stage) for stage in ("new", "write_finish", "error", "prepare_write_err")],
             )
             for command, kind in COMMAND_LABELS.items()
         }
@@ -51,14 +57,15 @@ class TxnMetrics:
         self.waiters = entries.labels("waiters")
 
     @contextmanager
-    def track_command(self, command: Transaction.Kind) -> Iterator[None]:
-        duration, (begun, finished, failed) = self._by_command[command]
+    def track_command(self, command: Transaction.Kind) -> Iterator[CommandRecord]:
+        duration, (begun, finished, failed, conflicted) = self._by_command[command]
         begun.inc()
         self._running.inc()
         began = self._loop.time()
         try:
-            yield
-            finished.inc()
+            yield (record := CommandRecord())
+            for stage in (conflicted, failed) if record.has_conflict else (finished,):
+                stage.inc()
         except BaseException:
             failed.inc()
             raise
