@@ -75,7 +75,7 @@ def locked(ttl_s, is_renewed):
 
 
 def prewrites(errors):
-    counts = {"new": 100, "error": errors}
+    counts = {"new": 100, "prepare_write_err": errors}
     return "\n".join(f'{metrics.COMMAND_STAGES}{{stage="{s}",type="prewrite"}} {n}' for s, n in counts.items())
 
 

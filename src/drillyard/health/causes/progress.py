@@ -29,6 +29,7 @@ HANG_AFTER_S = 5.0  # a starting member is stuck if it is unresponsive and makes
 STALL_S = 30.0
 STARTING_S = 120.0  # a member counts as starting for at most this long
 LOADS_REGION = '"create peer"'  # logged for each region that a store loads, so every occurrence is progress
+READY = "ready to serve"  # logged by a store that has started, and by a new PD leader
 MAX_LISTED_LINKS = 5  # maximum number of links listed in a message
 
 
@@ -87,10 +88,19 @@ def detect_not_serving(facts: DiagnosisInput) -> RuleMatch | None:
         if (
             failed
             and facts.is_active(name)
-            and (facts.uptime_s(name) > STARTING_S or _is_in_contact_with_pd(facts, name))
+            and (facts.uptime_s(name) > STARTING_S or _is_in_contact_with_pd(facts, name) or _has_served(facts, name))
         ):
             return RuleMatch((name,), failed[0])
     return None
+
+
+def _has_served(facts: DiagnosisInput, name: str) -> bool:
+    """True if a recently started member has completed its start-up, and its silence is not due to a busy machine."""
+    if facts.uptime_s(name) < ELECTION_S or facts.pace.cpu_waits.get(name, 0.0) > MAX_CPU_WAIT_FRACTION:
+        return False
+    if facts.member_state(name).is_attached:
+        return True  # PD learns of a start only once the member has registered
+    return any(READY in line for line in last_run_lines(facts.words.get(name, ())))
 
 
 def _is_in_contact_with_pd(facts: DiagnosisInput, name: str) -> bool:
@@ -116,7 +126,7 @@ def detect_slow_start(facts: DiagnosisInput) -> RuleMatch | None:
 def is_loading_regions(log: Sequence[str], now: float) -> bool:
     """True if a store's log shows that it has started, is not ready yet, and has recently loaded a region."""
     for line in reversed(log):
-        if "ready to serve" in line:
+        if READY in line:
             return False
         if "Welcome to TiKV" in line:
             return any(LOADS_REGION in one and now - parse_log_time(one, 0.0) < STALL_S for one in log)

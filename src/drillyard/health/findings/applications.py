@@ -44,16 +44,16 @@ def entry_too_large(survey: Survey) -> Iterator[Match]:
 
 
 def _has_many_conflicts(store: SurveyedMember) -> bool:
-    failed, total = (store.metrics.increase(metrics.COMMAND_STAGES, one) for one in (metrics.FAILED, 'stage="new"'))
+    failed, total = (store.metrics.increase(metrics.COMMAND_STAGES, one) for one in (metrics.CONFLICTED, 'stage="new"'))
     return failed >= max(MIN_CONFLICTS, CONFLICT_SHARE * total)
 
 
 @rule(
     "hot-key",
-    f"{CONFLICT_SHARE:.0%} of a store's prewrites fail while all checks pass, or most of a job's writes conflict",
+    f"{CONFLICT_SHARE:.0%} of a store's prewrites conflict, or most of a job's writes conflict",
 )
 def hot_key(survey: Survey) -> Iterator[Match]:
-    stores = [store for store in survey.stores if _has_many_conflicts(store) and not survey.failed_check]
+    stores = [store for store in survey.stores if _has_many_conflicts(store)]
     if (jobs := _jobs_failing_with(survey, "conflict")) or stores:
         where = f"of {list_briefly(jobs)}" if jobs else f"on {list_briefly(names_of(stores))}"
         yield Match(
@@ -76,7 +76,6 @@ def long_transaction(survey: Survey) -> Iterator[Match]:
             f"a transaction has held locks for {max(ages):.0f} s and has extended its TTL",
             _scan_locks_command(survey),
             f"wait for it to commit; {survey.act('locks')} shows its locks",
-            is_critical=False,
         )
 
 
@@ -95,7 +94,6 @@ def locks_left(survey: Survey) -> Iterator[Match]:
             _scan_locks_command(survey),
             f"{survey.act('locks')} shows its keys; ask their owner whether the client is gone, and only then use the "
             "action end-transactions",
-            is_critical=False,
         )
 
 

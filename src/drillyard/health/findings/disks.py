@@ -14,6 +14,7 @@ from drillyard.health.findings.rule import (
     rule,
     suggest_moving_leaders,
 )
+from drillyard.health.findings.space import ETCD_FULL, etcd_usage
 from drillyard.health.findings.survey import SILENT_STATES, Survey, SurveyedMember
 
 SLOW_SCORE = 80  # PD's own threshold for a slow store
@@ -80,7 +81,9 @@ def slow_pd_disk(survey: Survey) -> Iterator[Match]:
             is_critical=pd is survey.pd_leader or len(slow) > 1,
         )
     leader = survey.pd_leader
-    if leader and leader.metrics.seconds >= PD_HUNG_S and not leader.metrics.count(metrics.WAL_FSYNC):
+    if leader is None or etcd_usage(leader) > ETCD_FULL:  # a full etcd rejects writes, so it has nothing to sync
+        return
+    if leader.metrics.seconds >= PD_HUNG_S and not leader.metrics.count(metrics.WAL_FSYNC):
         yield Match(
             (leader.name,),
             f"the PD leader {leader.name} completed no fsync in {leader.metrics.seconds:.0f} s",

@@ -31,7 +31,7 @@ WAL_FSYNC = "etcd_disk_wal_fsync_duration_seconds"
 ETCD_SIZE, ETCD_QUOTA = "etcd_mvcc_db_total_size_in_bytes", "etcd_server_quota_backend_bytes"
 IS_ETCD_LEADER = "etcd_server_is_leader"
 
-WRITE, PREWRITE, FAILED = 'type="write"', 'type="prewrite"', 'stage="error"'
+WRITE, PREWRITE, CONFLICTED = 'type="write"', 'type="prewrite"', 'stage="prepare_write_err"'
 TOO_LARGE = 'status="err_raft_entry_too_large"'
 SLOW_S = 0.1  # a healthy disk syncs in a few milliseconds
 
@@ -45,7 +45,13 @@ _SERIES_BY_FAMILY = {  # family -> a label that its relevant series have
     COMMAND_STAGES: PREWRITE,
     LEVEL_FILES: 'level="0"',
 }
-_ERROR_COUNTERS = {TOO_BUSY: "", QUOTA_DELAY: "", CHANNEL_FULL: "", STORAGE_RESULTS: TOO_LARGE, COMMAND_STAGES: FAILED}
+_ERROR_COUNTERS = {
+    TOO_BUSY: "",
+    QUOTA_DELAY: "",
+    CHANNEL_FULL: "",
+    STORAGE_RESULTS: TOO_LARGE,
+    COMMAND_STAGES: CONFLICTED,
+}
 _HISTOGRAMS = (APPEND_LOG, APPLY_LOG, STORAGE_LATENCY)
 _UPPER_BOUND = re.compile(r'\ble="([\d.]+)"')
 

@@ -22,32 +22,43 @@ _PD_CTL_BY_CHECK: dict[str, str] = {
     HealthCheck.REPLICATED: "region check miss-peer",
 }
 
+Symptoms = dict[Finding, tuple[str, ...]]  # finding -> the causes that it explains
+
 
 def find_all(survey: Survey) -> tuple[Finding, ...]:
     """Return the findings, critical ones first. If a health check has failed, at least one is critical."""
-    found = [(finding, rule.explains) for rule in RULES for finding in rule.apply(survey)]
-    kept: list[Finding] = []
-    for finding, _ in found:
-        is_symptom = any(
-            other.cause != finding.cause and finding.cause in symptoms and _covers(other, finding)
-            for other, symptoms in found
-        )
-        is_repeated = finding.subjects and any(
-            (one.cause, one.subjects) == (finding.cause, finding.subjects) for one in kept
-        )
-        if not is_symptom and not is_repeated:
-            kept.append(finding)
-    critical = [(one, symptoms) for one, symptoms in found if one in kept and one.severity is Severity.CRITICAL]
-    unexplained = [
+    symptoms = _without_symptoms({finding: rule.explains for rule in RULES for finding in rule.apply(survey)})
+    of_checks = [
         finding
         for finding in _findings_of_checks(survey)
         if not any(
-            finding.cause in (other.cause, UNKNOWN, *symptoms) and _overlaps(other, finding)
-            for other, symptoms in critical
+            _is_critical(other) and finding.cause in (other.cause, UNKNOWN, *explained) and _overlaps(other, finding)
+            for other, explained in symptoms.items()
         )
     ]
-    kept = [one for one in kept if not any(one.cause == other.cause and _covers(other, one) for other in unexplained)]
-    return tuple(sorted((*unexplained, *kept), key=lambda finding: finding.severity is not Severity.CRITICAL))
+    unique: dict[tuple[str, object], Finding] = {}
+    for finding in sorted((*of_checks, *symptoms), key=_is_critical, reverse=True):
+        unique.setdefault((finding.cause, finding.subjects or finding.measured), finding)
+    return tuple(unique.values())
+
+
+def _without_symptoms(found: Symptoms) -> Symptoms:
+    """Drop the findings that another explains. A warning cannot explain a critical finding."""
+    return {
+        finding: own
+        for finding, own in found.items()
+        if not any(
+            finding.cause in explained
+            and _covers(other, finding)
+            and (_is_critical(other) or not _is_critical(finding))
+            for other, explained in found.items()
+            if other.cause != finding.cause
+        )
+    }
+
+
+def _is_critical(finding: Finding) -> bool:
+    return finding.severity is Severity.CRITICAL
 
 
 def _covers(cause: Finding, symptom: Finding) -> bool:

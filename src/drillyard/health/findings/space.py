@@ -15,12 +15,16 @@ from drillyard.health.findings.rule import (
     names_of,
     rule,
 )
-from drillyard.health.findings.survey import Survey
+from drillyard.health.findings.survey import Survey, SurveyedMember
 
 # Fractions of a store's capacity. If the store itself uses little, GC cannot be what fills the disk.
-LOW_FREE, MIN_USED = 0.3, 0.1
+LOW_FREE, MIN_USED = 0.4, 0.1
 HOUR_S, DAY_S = 3600, 86_400
 ETCD_WARNING, ETCD_FULL = 0.8, 0.95  # fractions of etcd's quota
+
+
+def etcd_usage(pd: SurveyedMember) -> float:
+    return pd.metrics.highest(metrics.ETCD_SIZE) / (pd.metrics.highest(metrics.ETCD_QUOTA) or math.inf)
 
 
 def _is_filling_up(survey: Survey) -> bool:
@@ -29,9 +33,8 @@ def _is_filling_up(survey: Survey) -> bool:
 
 @rule("pd-quota-full", f"PD's etcd uses over {ETCD_WARNING:.0%} of its quota", UNRESPONSIVE)
 def etcd_quota(survey: Survey) -> Iterator[Match]:
-    for pd in sorted(survey.pds, key=lambda pd: -pd.metrics.highest(metrics.ETCD_SIZE))[:1]:
-        share = pd.metrics.highest(metrics.ETCD_SIZE) / (pd.metrics.highest(metrics.ETCD_QUOTA) or math.inf)
-        if share > ETCD_WARNING:
+    for pd in sorted(survey.pds, key=etcd_usage)[-1:]:
+        if (share := etcd_usage(pd)) > ETCD_WARNING:
             yield Match(
                 (),
                 f"PD's etcd uses {share:.0%} of its quota",

@@ -17,6 +17,7 @@ from drillyard.inputs.documents import dotted_items
 from drillyard.model.observation import ObservedStore, store_at
 from drillyard.operations.survey.source import SurveySource, or_none
 
+ALL_STORES = "/stores?state=0&state=1&state=2"  # including tombstones
 BUSIEST_REGIONS = 16
 
 
@@ -66,7 +67,7 @@ def _add_store(
 
 async def _read_stores(source: SurveySource) -> dict[ObservedStore, StoreRecord]:
     records = {}
-    for entry in (await source.pd_get("/stores?state=0&state=1&state=2"))["stores"]:
+    for entry in (await source.pd_get(ALL_STORES))["stores"]:
         store, status = response_parsing.parse_store(entry), entry["status"]
         records[store] = StoreRecord(
             store_id=store.store_id,

@@ -1,0 +1,1 @@
+"""Compares the findings with the true causes of the `oncall` incidents."""
