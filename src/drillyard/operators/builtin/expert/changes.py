@@ -10,6 +10,7 @@ from typing import Any
 from drillyard.actions.requests import Outcome
 from drillyard.model.drill_expectations import Resolution
 from drillyard.operators.builtin.expert import down_members
+from drillyard.operators.builtin.expert.diagnosis import find_problems
 from drillyard.operators.builtin.expert.view import CachedClusterView
 
 DRAIN_RATE = 600  # replica moves per minute
@@ -51,14 +52,24 @@ async def _restart_gracefully(view: CachedClusterView, member: str) -> bool:
     if eviction:
         await view.run_action("remove-scheduler", scheduler=eviction["scheduler"])
     await asyncio.sleep(down_members.CATCH_UP_S)
-    await down_members.handle_killed_members(CachedClusterView(view.session))
+    await _start_killed_members(CachedClusterView(view.session))
     host = await CachedClusterView(view.session).read("host", member=member)
     return bool(is_restarted) and host.get("state") == "running"
 
 
 async def _restore_fault_tolerance(view: CachedClusterView) -> bool:
     """Start members that were killed during the change. Return True if there are none and a member may be stopped."""
-    return await down_members.handle_killed_members(view) is None and await view.tolerates_failures()
+    return not await _start_killed_members(view) and await view.tolerates_failures()
+
+
+async def _start_killed_members(view: CachedClusterView) -> bool:
+    """Return True if any member had been killed."""
+    has_exits = await view.members("tikv", "exited") or await view.members("pd", "exited")
+    problems = await find_problems(view) if has_exits else {}
+    if killed := problems.get("killed"):
+        view.diagnose("killed", killed)
+        await down_members.start_killed(view, killed, problems)
+    return bool(killed)
 
 
 async def _replace_stores(view: CachedClusterView, old: Sequence[str]) -> bool:

@@ -1,61 +1,50 @@
-"""Expert rule for stores that are low on disk space, because of old MVCC versions, live data or other files."""
+"""Expert repairs for stores that are low on disk space.
+
+The findings leave two questions to a cluster's owner: whether a service still needs its safe point, and which job fills
+the disks. In a drill both can be decided, so these repairs submit the more specific cause themselves.
+"""
 
 from __future__ import annotations
 
 import asyncio
-from statistics import median
-from typing import Any
 
-from drillyard.clients import response_parsing
 from drillyard.model.drill_expectations import Resolution
-from drillyard.operators.builtin.expert.view import CachedClusterView
+from drillyard.operators.builtin.expert.view import CachedClusterView, Problems
 
-LOW_FREE_FRACTION, AMPLE_FREE_FRACTION = 0.35, 0.6
 RENEWAL_S, GC_WAIT_S = 8.0, 20.0
 
 
-def free_space_fraction(store: dict[str, Any]) -> float:
-    return response_parsing.parse_size(store["available"]) / (response_parsing.parse_size(store["capacity"]) or 1)
+async def _read_expiry(view: CachedClusterView, service: str) -> int:
+    listed = (await view.run_action("pd-get", path="/gc/safepoint"))["service_gc_safe_points"]
+    return next((int(one["expired_at"]) for one in listed if one["service_id"] == service), 0)
 
 
-async def _read_service_safe_points(view: CachedClusterView) -> dict[str, Any]:
-    listed = (await view.read("pd-get", path="/gc/safepoint")).get("service_gc_safe_points") or ()
-    return {one["service_id"]: one for one in listed}
-
-
-async def handle_low_space(view: CachedClusterView) -> Resolution | None:
-    free = {name: free_space_fraction(entry) for name, entry in (await view.stores()).items()}
-    if not (stores := [name for name in free if free[name] < LOW_FREE_FRACTION]):
-        return None
-    if median(free.values()) > AMPLE_FREE_FRACTION:  # replicated data would have filled the other stores too
-        view.diagnose("disk-full", stores)
-        await _grow_disks(view, stores)
-        return Resolution.REPAIRED
-    services = await _read_service_safe_points(view)
-    oldest = min(services, key=lambda name: services[name]["safe_point"], default=None)
-    if oldest is None:
-        view.diagnose("gc-off")
-        return await _run_gc_and_compact(view, stores)
-    if oldest == "gc_worker":
-        job = min((one for one in await view.jobs() if one["state"] == "running"), key=lambda o: o["started_ago_s"])
-        view.diagnose("bulk-import", [job["name"]])
-        await view.run_action("stop-job", job=job["name"])
-        return await _grow_disks(view, stores)
+async def handle_held_safe_point(view: CachedClusterView, services: tuple[str, ...], problems: Problems) -> Resolution:
+    before = await _read_expiry(view, services[0])
     await asyncio.sleep(RENEWAL_S)
-    if (await _read_service_safe_points(CachedClusterView(view.session)))[oldest]["expired_at"] > services[oldest][
-        "expired_at"
-    ]:
-        view.diagnose("safe-point-live", [oldest])
-        return await _grow_disks(view, stores)
-    view.diagnose("safe-point-dead", [oldest])
-    await view.run_action("pd-send", method="DELETE", path=f"/gc/safepoint/{oldest}")
-    return await _run_gc_and_compact(view, stores)
+    if await _read_expiry(view, services[0]) > before:
+        view.diagnose("safe-point-live", services[:1])
+        return await _grow_disks(view, list(await view.stores()))
+    view.diagnose("safe-point-dead", services[:1])
+    await view.run_action("pd-send", method="DELETE", path=f"/gc/safepoint/{services[0]}")
+    return await collect_garbage(view, (), problems)
 
 
-async def _run_gc_and_compact(view: CachedClusterView, stores: list[str]) -> Resolution:
+async def handle_low_space(view: CachedClusterView, stores: tuple[str, ...], problems: Problems) -> Resolution:
+    if 2 * len(stores) < len(await view.stores()):  # replicated data would have filled the other stores too
+        view.diagnose("disk-full", stores)
+        await _grow_disks(view, list(stores))
+        return Resolution.REPAIRED
+    job = min((one for one in await view.jobs() if one["state"] == "running"), key=lambda one: one["started_ago_s"])
+    view.diagnose("bulk-import", [job["name"]])
+    await view.run_action("stop-job", job=job["name"])
+    return await _grow_disks(view, list(await view.stores()))
+
+
+async def collect_garbage(view: CachedClusterView, subjects: tuple[str, ...], problems: Problems) -> Resolution:
     await view.run_action("run-gc")
     await asyncio.sleep(GC_WAIT_S)
-    for store in stores:
+    for store in await view.running_members("tikv"):
         await view.run_action("compact", member=store)
     return Resolution.REPAIRED
 
@@ -64,6 +53,3 @@ async def _grow_disks(view: CachedClusterView, stores: list[str]) -> Resolution:
     for store in stores:
         await view.run_action("grow-disk", member=store)
     return Resolution.HANDED_OVER
-
-
-RULES = (handle_low_space,)

@@ -6,15 +6,15 @@ A new view is created after each repair. A failed read returns `{}`.
 from __future__ import annotations
 
 import asyncio
-import re
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any
 
 from drillyard.model.drill_expectations import Resolution
 from drillyard.operators.session import OperatorSession
 
 POLL_S, WAIT_TIMEOUT_S = 3.0, 240.0
-_MEAN = re.compile(r"mean ([\d.]+) ms")
+SLOW_TIMESTAMP_MS = 100.0
+TTL_RENEWAL_WAIT_S = 3.0
 
 
 class CachedClusterView:
@@ -48,9 +48,6 @@ class CachedClusterView:
     async def running_members(self, role: str) -> list[str]:
         return [one["name"] for one in await self.members(role, "running")]
 
-    async def members_on_down_hosts(self, role: str) -> list[str]:
-        return [one["name"] for one in await self.members(role, "exited") if "host" in one.get("ended", "")]
-
     async def stores(self) -> dict[str, dict[str, Any]]:
         """Return PD's metadata and status for each store, keyed by member name."""
         listed = (await self.read("stores")).get("stores", ())
@@ -65,15 +62,25 @@ class CachedClusterView:
     async def jobs(self) -> list[dict[str, Any]]:
         return [one for one in (await self.read("clients")).get("jobs", ()) if "last_30_s" in one]
 
-    async def metric(self, member: str, name: str, label: str = "") -> float:
-        """Return the sum of the member's series that match `name` and `label`."""
+    async def metric(self, member: str, name: str) -> float:
+        """Return the sum of the member's series that match `name`."""
         lines = await self.read("metrics", member=member, match=name)
-        return sum(float(line.rpartition(" ")[2]) for line in lines if label in line)
+        return sum(float(line.rpartition(" ")[2]) for line in lines)
 
-    async def mean_ms(self, member: str, histogram: str, window_s: float) -> float | None:
-        """Return the histogram's mean over the next `window_s` seconds, or None if it records no samples."""
-        found = _MEAN.search(" ".join(await self.read("metrics", member=member, match=histogram, window_s=window_s)))
-        return float(found[1]) if found else None
+    async def have_timestamps_failed(self) -> bool:
+        calls = [one for job in await self.jobs() for one in job["last_30_s"].get("timestamp_calls", {}).values()]
+        return any(call["failed"] or (call["max_ms"] or 0) > SLOW_TIMESTAMP_MS for call in calls)
+
+    async def lasting_locks(self) -> list[dict[str, Any]]:
+        """Return the transactions that hold locks in two readings, and whether their TTL has grown in between."""
+        if not (before := {one["transaction"]: one["ttl_s"] for one in await self.read("locks", older_s=0)}):
+            return []
+        await asyncio.sleep(TTL_RENEWAL_WAIT_S)
+        return [
+            one | {"is_renewed": one["ttl_s"] > before[one["transaction"]]}
+            for one in await self.run_action("locks", older_s=0) or ()
+            if one["transaction"] in before
+        ]
 
     async def has_no_leaders(self, store: str) -> bool:
         return not (await self.stores()).get(store, {}).get("leader_count")
@@ -82,4 +89,6 @@ class CachedClusterView:
         return all((count or 0) >= 1 for count in (await self.read("members"))["may_fail"].values())
 
 
-Rule = Callable[[CachedClusterView], Awaitable[Resolution | None]]
+Problems = Mapping[str, tuple[str, ...]]  # cause -> subjects
+# A repair gets the subjects of its cause, and all current problems.
+Repair = Callable[[CachedClusterView, tuple[str, ...], Problems], Awaitable[Resolution]]
