@@ -51,7 +51,9 @@ class IncomingResponse(Struct, frozen=True):
 class ConnectionPool:
     """The connections to one server. A request that fails raises OSError or `h11.ProtocolError`."""
 
-    def __init__(self, route: Route) -> None:
+    def __init__(self, route: Route, server_name: str | None = None) -> None:
+        """`server_name` is the name that the certificate must have, by default the host of the route."""
+        self._server_name = server_name
         self._route = route
         self._idle: list[_Connection] = []
         self._is_closed = False
@@ -88,7 +90,8 @@ class ConnectionPool:
 
     async def _connect(self) -> _Connection:
         host, port, context = self._route()
-        return (await asyncio.get_running_loop().create_connection(_Connection, host, port, ssl=context))[1]
+        loop, name = asyncio.get_running_loop(), self._server_name if context else None
+        return (await loop.create_connection(_Connection, host, port, ssl=context, server_hostname=name))[1]
 
 
 class _Connection(asyncio.Protocol):

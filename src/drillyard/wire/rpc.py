@@ -504,6 +504,7 @@ class Channel:
         dial: Callable[[], tuple[str, int]] | None = None,
     ) -> None:
         self.address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+        self._host = host
         self._dial = dial or (lambda: (host, port))
         self._keepalive_s = keepalive_s
         self._connection: StreamConnection | None = None
@@ -546,7 +547,10 @@ class Channel:
             try:
                 host, port = self._dial()
                 context = tls.client_context(self.address, tls.GRPC)
-                _, wire = await loop.create_connection(_connection_class(), host, port, ssl=context)
+                name = self._host if context else None  # a certificate names the member, not a tunnel to it
+                _, wire = await loop.create_connection(
+                    _connection_class(), host, port, ssl=context, server_hostname=name
+                )
             except OSError as error:
                 raise RpcError(Status.UNAVAILABLE, f"{self.address}: {error.strerror or error}") from error
             self._connection = wire
