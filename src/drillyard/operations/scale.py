@@ -3,13 +3,13 @@
 Scaling requires all health checks to pass. PDs are added or removed one at a time, and the cluster is verified after
 each change. A departing member is stopped and its data deleted only after it has left the cluster: a store must be a
 tombstone, and a PD must be gone from the member list. If scaling is interrupted, the next run completes or reverts
-the unfinished change.
+the unfinished change. If new members fail to start, scaling back removes them even though the cluster is unhealthy.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -36,6 +36,7 @@ if TYPE_CHECKING:
 TIMEOUT_S = 120.0
 READY_S = 20.0  # how long to wait for a healthy cluster before scaling, in case an election is in progress
 POLL_S = 0.5
+REGIONS_PER_PAGE = 1024
 
 
 async def start_and_resize(cluster: ClusterAccess, request: UpRequest) -> Report:
@@ -100,7 +101,8 @@ class _Scaler:
         report = await self._verify(None)
         if not report.is_ready:
             try:
-                is_resumed = await self._recover_interrupted_resize()
+                is_resumed = await self._remove_failed_stores()
+                is_resumed |= await self._recover_interrupted_resize()
             except RuntimeRefusal as refused:
                 raise self._not_ready_error(report) from refused
             report = await self._verify(self.timeout_s if is_resumed else READY_S)
@@ -124,6 +126,7 @@ class _Scaler:
             self._log(f"adding PD {there + 1} of {self.size.pd}")
             report = await join(self.cluster, partial(self.resizing.add, Role.PD, there + 1), self.timeout_s)
             if not report.is_ready:
+                self._suggest_scaling_back(ClusterSize(pd=there))
                 break
         return report
 
@@ -133,7 +136,15 @@ class _Scaler:
             return None
         self._log(f"scaling TiKV from {there} to {self.size.tikv} stores")
         await self.resizing.add(Role.TIKV, self.size.tikv)
-        return await self._verify(self.timeout_s)
+        report = await self._verify(self.timeout_s)
+        if not report.is_ready:
+            self._suggest_scaling_back(ClusterSize(tikv=there))
+        return report
+
+    def _suggest_scaling_back(self, size: ClusterSize) -> None:
+        self._log(
+            f"scaling out failed; to undo it: drillyard scale{size.as_cli_options}{format_name_option(self.name)}"
+        )
 
     # ---- Replica count ----
 
@@ -165,6 +176,10 @@ class _Scaler:
         going = members_to_remove(await self._topology(), Role.TIKV, self.size.tikv)
         if not going:
             return None
+        await self._remove_stores(going)
+        return await self._verify(self.timeout_s)
+
+    async def _remove_stores(self, going: Sequence[Member]) -> None:
         addresses = {member.address(Purpose.CLIENT): member.name for member in going}
         for store in await self._stores():
             if store.address in addresses and not store.is_tombstone and not store.is_leaving:
@@ -175,7 +190,6 @@ class _Scaler:
             self._log(f"removing {member.name}, which is now empty", member.name)
             await self.resizing.remove(member.name)
         await self.pd.remove_tombstones()
-        return await self._verify(self.timeout_s)
 
     async def _wait_until_drained(self, addresses: Mapping[str, str]) -> None:
         """Wait until the stores at these addresses are tombstones. Raises RuntimeRefusal if regions stop moving."""
@@ -211,6 +225,65 @@ class _Scaler:
                 break
         return report
 
+    # ---- Undoing a failed scale-out ----
+
+    async def _remove_failed_stores(self) -> bool:
+        """Remove the surplus stores that never joined, or that exited while still empty. Return True if there were any.
+
+        Members are removed from the end, so any working stores after a failed one are drained first.
+        """
+        deployment = await self.cluster.refresh()
+        going = list(members_to_remove(deployment.topology, Role.TIKV, self.size.tikv))
+        stores = await self._stores() if going else ()
+        store_of = {member.name: store_at(stores, member.address(Purpose.CLIENT)) for member in going}
+
+        def has_failed(name: str) -> bool:
+            store = store_of[name]
+            return store is None or not (deployment.member(name).running or store.region_count or store.is_tombstone)
+
+        while going and not has_failed(going[-1].name):
+            going.pop()
+        if not going or not await self._knows_all_replicas(stores):
+            return False
+        for member in going:
+            if store_at(await self._stores(), member.address(Purpose.CLIENT)) is None:
+                await self._remove_unregistered_store(member)
+            else:
+                await self._check_replicas()
+                await self._remove_stores([member])
+        return True
+
+    async def _knows_all_replicas(self, stores: Sequence[ObservedStore]) -> bool:
+        """True if PD knows a region for every key, and all their replicas are on these stores.
+
+        Only then is an unlisted store certain to be empty. A PD that was rebuilt has forgotten stores that hold data.
+        """
+        store_ids, start = {store.store_id for store in stores}, ""
+        while regions := await self.pd.regions(REGIONS_PER_PAGE, bytes.fromhex(start)):
+            for region in regions:
+                if region["start_key"] != start or any(peer["store_id"] not in store_ids for peer in region["peers"]):
+                    return False
+                if not (start := region["end_key"]):
+                    return True
+        return False
+
+    async def _remove_unregistered_store(self, member: Member) -> None:
+        self._log(f"removing {member.name}, which never joined the cluster", member.name)
+        with suppress(WrongState):  # it is not running
+            await self.cluster.runtime.operate_member(self.name, member.name, Operation.STOP)
+        if store_at(await self._stores(), member.address(Purpose.CLIENT)) is not None:  # it joined at the last moment
+            with suppress(WrongState):
+                await self.cluster.runtime.operate_member(self.name, member.name, Operation.START)
+            await self._remove_stores([member])
+        else:
+            await self.resizing.remove(member.name)
+
+    async def _cancel_pd_join(self, pd: Member) -> None:
+        """Remove a PD from the member list if it announced itself but never started. Such an entry has no name."""
+        for entry in (await self.pd.request("GET", "/members"))["members"]:
+            if not entry.get("name") and pd.url(Purpose.PEER) in entry.get("peer_urls", ()):
+                await self.pd.request("DELETE", f"/members/id/{entry['member_id']}")
+
     # ---- Recovering from an interrupted resize ----
 
     async def _recover_interrupted_resize(self) -> bool:
@@ -223,14 +296,16 @@ class _Scaler:
         deployment = await self.cluster.refresh()
         held_back = {member.name for member in deployment.members if member.is_held_back}
         is_resumed = False
-        for member in topology.members:
+        for member in members_to_remove(topology, Role.PD, self.size.pd):
+            await self._cancel_pd_join(member)
+        for member in reversed(topology.members):  # some runtimes can remove only the last member
             store = store_at(stores, member.address(Purpose.CLIENT))
             if member.role is Role.PD:
                 is_gone = member.name not in held_back and await self._is_removed(member)
             else:
                 is_gone = store is not None and store.is_tombstone
             if is_gone:
-                self._log(f"removing {member.name}, which has already left the cluster", member.name)
+                self._log(f"removing {member.name}, which is not part of the cluster", member.name)
                 await self.resizing.remove(member.name)
             elif member.role is Role.TIKV and store is not None and store.is_leaving:
                 await self._cancel_store_removal(member.name, store.store_id)
