@@ -30,6 +30,8 @@ class ActionCost:
     is_unknown: bool = False  # the impact cannot be predicted, because part of the cluster is not responding
     is_in_turn: bool = False  # the members are unavailable one at a time
     may_stop_writes: bool = False  # writes may fail until the action is undone
+    risk: str = ""  # a sentence that explains how the action puts redundancy at risk
+    load_warning: str = ""  # a sentence about the load that the action causes, which needs no consent
 
     @property
     def needs_consent(self) -> bool:
@@ -42,6 +44,7 @@ class ActionCost:
             (self.breaks_quorum, "The cluster will lose quorum, causing an outage for clients."),
             (self.is_unknown, "The impact is unknown, because part of the cluster is not responding."),
             (self.lowers_redundancy, "This permanently reduces redundancy."),
+            (bool(self.risk) and not self.lowers_redundancy, self.risk),
             (self.may_stop_writes, "A wrong value can stop writes immediately."),
             (self.is_final, "This cannot be undone."),
         )
@@ -51,7 +54,7 @@ class ActionCost:
     def text(self) -> str:
         when = ", one at a time" if self.is_in_turn else ""
         away = (f"{', '.join(self.members)} will be unavailable{when}.",) if self.members else ()
-        return " ".join((*away, *self.warnings)) or "No impact on clients is expected."
+        return " ".join((*away, *self.warnings, self.load_warning)).strip() or "No impact on clients is expected."
 
 
 async def observe_survivability(cluster: ClusterAccess, *roles: Role) -> tuple[Observation, Survivability]:

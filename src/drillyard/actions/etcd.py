@@ -53,7 +53,11 @@ async def etcd_compact(cluster: ClusterAccess) -> dict[str, int]:
     return {"revision": int(revision)}
 
 
-@action(effects=["maintain"], states=("running",))
+@action(
+    effects=["maintain"],
+    states=("running",),
+    load_warning="The member serves no etcd requests meanwhile. If it is the PD leader, PD may hold an election.",
+)
 async def etcd_defragment(cluster: ClusterAccess, member: PdName) -> str:
     """Defragment one PD member's etcd database, shrinking the file to the space in use."""
 

@@ -189,8 +189,10 @@ class ActionExecutor:
                     require_host_reachable(self.cluster, member)
                 if action.states and (state := member_state_name(deployment.member(member))) not in action.states:
                     raise WrongState(f"{member} {'has' if state == 'exited' else 'is'} {state}")
+        if action.cost is None:
+            return ActionCost(load_warning=action.load_warning)
         try:
-            return await action.cost(self.cluster, **arguments) if action.cost else ActionCost()
+            return await action.cost(self.cluster, **arguments)
         except CallFailed:
             return ActionCost(is_unknown=True)
 

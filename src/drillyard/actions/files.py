@@ -12,6 +12,7 @@ from drillyard.actions.cost import ActionCost
 from drillyard.actions.effects import ActionCall
 from drillyard.actions.hosts import require_ability, strip_cluster_dir
 from drillyard.actions.parameters import MemberName
+from drillyard.actions.risks import risk_of_file_setting
 from drillyard.actions.table import Call, Undo, action
 from drillyard.errors import Misuse
 from drillyard.inputs.documents import parse_json
@@ -69,7 +70,7 @@ async def _cost_of_editing(cluster: ClusterAccess, member: str, setting: str, va
     check_setting(setting)
     if not isinstance(await _read_member_setting(cluster, member, setting), str | int | float | None):
         raise Misuse(f"{setting} cannot be changed here, because it is a list or a table", "set it in a topology file")
-    return ActionCost()
+    return ActionCost(risk=risk_of_file_setting(setting, value))
 
 
 def _to_toml_value(value: str | float) -> str | float | bool:

@@ -7,17 +7,37 @@ from typing import TYPE_CHECKING, Annotated, Any
 from drillyard.actions.cost import ActionCost
 from drillyard.actions.parameters import MinValue, StoreName
 from drillyard.actions.table import action
+from drillyard.errors import NotAllowed
 
 if TYPE_CHECKING:
     from drillyard.access import ClusterAccess
 
+CLIENT_CACHE_S = 100.0  # client-go trusts its copy of the saved safe point for this long
 COMPACT_TIMEOUT_S = 120.0
 COLUMN_FAMILIES = ("write", "default", "lock")  # in this order, because compacting "write" creates garbage in "default"
 
 
-async def _cost_of_gc(cluster: ClusterAccess, keep_s: float) -> ActionCost:
+async def _require_sole_collector(cluster: ClusterAccess, take_over: str | None) -> None:
+    """Raise NotAllowed if GC is not permitted, or if another program advanced an attached cluster's safe point."""
+    from drillyard.clients import etcd
+
     cluster.require_gc_permission()
-    return ActionCost(is_final=True)
+    if not cluster.deployment.is_attached:
+        return
+    current = (await cluster.pd.request("GET", "/gc/safepoint"))["gc_safe_point"]
+    own = await cluster.request_etcd("kv/range", {"key": etcd.encode_base64(etcd.OWN_SAFE_POINT_KEY)})
+    if current > max(etcd.decimal_values(own), default=0) and take_over != str(current):
+        raise NotAllowed(
+            f"garbage collection on {cluster.name!r} is refused: another collector set the GC safe point, and its "
+            "clients may need older versions",
+            f"ask the cluster's owner; if that collector is retired, add take_over={current}",
+        )
+
+
+async def _cost_of_gc(cluster: ClusterAccess, keep_s: float, take_over: str | None = None) -> ActionCost:
+    await _require_sole_collector(cluster, take_over)
+    wait = f", and clients get {CLIENT_CACHE_S:.0f} s to see the safe point" if cluster.deployment.is_attached else ""
+    return ActionCost(is_final=True, load_warning=f"Every region is scanned for locks{wait}.")
 
 
 @action(effects=["run-gc"], cost=_cost_of_gc)
@@ -26,25 +46,37 @@ async def run_gc(
     keep_s: Annotated[
         int | float, "seconds of version history to keep; reads at older timestamps will fail", MinValue(0)
     ] = 900,
+    take_over: Annotated[str | None, "attached clusters only: the last GC safe point of a retired collector"] = None,
 ) -> dict[str, Any]:
     """Run garbage collection by advancing the GC safe point, but never past a service safe point.
 
     Stores drop the older versions within 20 s, and the space is freed after a compaction. This action is refused on
-    an attached cluster that belongs to TiDB.
+    an attached cluster that belongs to TiDB or has another collector.
     """
-    from drillyard.clients.garbage_collection import GC_WORKER_SERVICE, advance_gc_safe_point
+    import asyncio
+
+    from drillyard.clients.garbage_collection import GC_WORKER_SERVICE, advance_gc_safe_point, announce_safe_point
     from drillyard.clients.timestamps import physical_ms
 
     await cluster.require_running()
-    cluster.require_gc_permission()
+    await _require_sole_collector(cluster, take_over)
     async with cluster.txn_client() as client:
-        reached = await advance_gc_safe_point(client, keep_s)
-        age_ms = physical_ms(await client.timestamps.get(client.new_deadline())) - physical_ms(reached.safe_point)
+        reached = await announce_safe_point(client, cluster.request_etcd, keep_s)
+        if cluster.deployment.is_attached:
+            await asyncio.sleep(CLIENT_CACHE_S)
+            await cluster.refresh()
+            cluster.require_gc_permission()
+        safe_point = await advance_gc_safe_point(client, reached.safe_point)
+        age_ms = physical_ms(await client.timestamps.get(client.new_deadline())) - physical_ms(safe_point)
     held_by = None if reached.service == GC_WORKER_SERVICE else reached.service
-    return {"safe_point": reached.safe_point, "age_s": age_ms // 1000, "held_back_by": held_by}
+    return {"safe_point": safe_point, "age_s": age_ms // 1000, "held_back_by": held_by}
 
 
-@action(effects=["maintain"], states=("running",))
+@action(
+    effects=["maintain"],
+    states=("running",),
+    load_warning="The store rewrites all its data, which can take hours on a large store and slows its clients down.",
+)
 async def compact(cluster: ClusterAccess, member: StoreName) -> str:
     """Compact all data on a store, like `tikv-ctl compact`."""
     from contextlib import closing

@@ -12,6 +12,7 @@ from drillyard.actions.cost import ActionCost, cost_of_losing_member
 from drillyard.actions.effects import ActionCall
 from drillyard.actions.parameters import MemberWithRole, MinValue, PdName, StoreName
 from drillyard.actions.pd_effects import lowers_redundancy
+from drillyard.actions.risks import risk_of_missing_labels, risk_of_setting
 from drillyard.actions.table import Call, Undo, action
 from drillyard.errors import Misuse
 from drillyard.inputs.documents import parse_json
@@ -28,6 +29,8 @@ _SCHEDULERS_WITH_ARGUMENTS = (
     "grant-hot-region",
 )  # these need arguments that `add-scheduler` cannot pass
 _RANDOM_MERGE_SCHEDULER = "random-merge-scheduler"
+_HEAVY_SCHEDULERS = ("grant-", "shuffle-", "random-merge", "scatter-range")
+_COPIES_DATA = "PD may copy much of the data between stores, which can slow clients down."
 
 SchedulerName = Annotated[str, "name of the scheduler"]
 SchedulerEntries = dict[
@@ -90,7 +93,11 @@ async def evict_leaders(cluster: ClusterAccess, member: StoreName) -> dict[str, 
 
 
 async def _cost_of_adding_scheduler(cluster: ClusterAccess, scheduler: str, member: str | None = None) -> ActionCost:
-    return ActionCost(is_final=scheduler == _RANDOM_MERGE_SCHEDULER)
+    warning = "This scheduler keeps moving leaders or regions until it is removed, which can slow clients down."
+    return ActionCost(
+        is_final=scheduler == _RANDOM_MERGE_SCHEDULER,
+        load_warning=warning if scheduler.startswith(_HEAVY_SCHEDULERS) else "",
+    )
 
 
 def _effects_of_adding_scheduler(call: ActionCall) -> Iterator[str]:
@@ -100,7 +107,7 @@ def _effects_of_adding_scheduler(call: ActionCall) -> Iterator[str]:
         yield f"set scheduler.{scheduler}.{member}"
     if scheduler.startswith("evict-leader"):
         yield f"evict {call.text('member')}"
-    elif scheduler.startswith(("grant-", "shuffle-", "random-merge", "scatter-range")):
+    elif scheduler.startswith(_HEAVY_SCHEDULERS):
         yield "shuffle"
 
 
@@ -163,7 +170,8 @@ def _undo_set(before: object, after: object, setting: str, value: object) -> lis
 
 async def _cost_of_setting(cluster: ClusterAccess, setting: str, value: object) -> ActionCost:
     section, _, key = setting.partition(".")
-    if section not in SECTIONS or not isinstance((await cluster.pd.config())[section].get(key), str | int | float):
+    before = (await cluster.pd.config())[section].get(key) if section in SECTIONS else None
+    if not isinstance(before, str | int | float):
         sections = " and ".join(SECTIONS)
         raise Misuse(
             f"{setting} is not a setting that this action can change",
@@ -171,10 +179,28 @@ async def _cost_of_setting(cluster: ClusterAccess, setting: str, value: object) 
         )
     number = _to_pd_value(value)
     if setting == "replication.max-replicas" and isinstance(number, int | float):
-        return ActionCost(lowers_redundancy=number < await cluster.pd.max_replicas())
+        replicas = await cluster.pd.max_replicas()
+        return ActionCost(lowers_redundancy=number < replicas, load_warning=_COPIES_DATA if number > replicas else "")
     if setting == "schedule.max-store-down-time":
         return ActionCost(lowers_redundancy=parse_seconds(value, setting) > LONG_DOWN_S)
-    return ActionCost(lowers_redundancy=bool(find_weakened_setting(setting, value)))
+    if find_weakened_setting(setting, value):
+        return ActionCost(lowers_redundancy=True)
+    risk = risk_of_setting(setting, value, before)
+    if setting == "replication.location-labels" and value != before:
+        risk = risk or risk_of_missing_labels(value, await _read_label_keys(cluster))
+        return ActionCost(risk=risk, load_warning=_COPIES_DATA)
+    return ActionCost(risk=risk)
+
+
+async def _read_label_keys(cluster: ClusterAccess) -> list[set[str]]:
+    """Return the label keys of each TiKV store."""
+    from drillyard.clients.response_parsing import parse_store
+
+    return [
+        {label["key"].lower() for label in entry["store"].get("labels") or ()}
+        for entry in (await cluster.pd.request("GET", "/stores"))["stores"]
+        if not parse_store(entry).is_tiflash
+    ]
 
 
 def _effects_of_setting(call: ActionCall) -> Iterator[str]:

@@ -10,6 +10,7 @@ from urllib.parse import unquote
 from drillyard.actions.cost import ActionCost
 from drillyard.actions.parameters import MemberWithRole, MinValue, StoreName
 from drillyard.actions.pd_effects import effects_of_pd_send
+from drillyard.actions.risks import risk_of_label, risk_of_request, risk_of_store_limit, split_labels
 from drillyard.actions.table import Call, Undo, action
 from drillyard.errors import Misuse
 from drillyard.inputs.documents import parse_json
@@ -20,6 +21,7 @@ if TYPE_CHECKING:
     from drillyard.access import ClusterAccess
 
 METHODS = ("POST", "PUT", "PATCH", "DELETE")
+HIGH_STORE_LIMIT = 200  # replicas per minute
 MAX_RESPONSE_CHARS = 100_000  # maximum response length, as unindented JSON
 MAX_RESPONSE_BYTES = 20 * MAX_RESPONSE_CHARS  # read limit for the raw response, which is larger because PD indents it
 _PATH = re.compile(r"(/(?!\.\.?(/|\?|$))[\w.~%,:<>-]*)+(\?[\w.~%,:<>=&+*-]*)?", re.ASCII)
@@ -77,13 +79,10 @@ async def _cost_of_pd_request(cluster: ClusterAccess, method: str, path: str, bo
         raise Misuse(
             f"unsupported method {short_repr(method)}", f"use one of {', '.join(METHODS)}, or use `pd-get` to read"
         )
-    if body is not None:
-        sent = json.dumps(parse_json(body, "the body")).lower()
-        if named := [name for name in _ADDRESS_SETTINGS if name in sent]:
-            raise Misuse(
-                f"{named[0]} cannot be changed here, because it refers to an address", "set it in a topology file"
-            )
-    return ActionCost(is_final=True)
+    sent = None if body is None else parse_json(body, "the body")
+    if named := [name for name in _ADDRESS_SETTINGS if name in json.dumps(sent).lower()]:
+        raise Misuse(f"{named[0]} cannot be changed here, because it refers to an address", "set it in a topology file")
+    return ActionCost(is_final=True, risk=risk_of_request(unquote(path), sent))
 
 
 @action(effects=[effects_of_pd_send], cost=_cost_of_pd_request)
@@ -107,14 +106,27 @@ async def pd_send(
 
 async def _read_label(cluster: ClusterAccess, member: str, key: str, value: str | None = None) -> str | None:
     entry = await cluster.pd.request("GET", await _expand_store_ids(cluster, f"/store/<{member}>"))
-    return next((one["value"] for one in entry["store"].get("labels") or () if one["key"] == key), None)
+    labels = entry["store"].get("labels") or ()
+    return next((one["value"] for one in labels if one["key"].lower() == key.lower()), None)  # PD ignores the case
 
 
 def _undo_set_label(before: str | None, after: object, member: str, key: str, value: str | None = None) -> list[Call]:
     return [("set-label", {"member": member, "key": key, "value": before})]
 
 
-@action(effects=["set store.{member}.labels"], undo=Undo(_read_label, _undo_set_label))
+async def _cost_of_labelling(cluster: ClusterAccess, member: str, key: str, value: str | None = None) -> ActionCost:
+    if (before := await _read_label(cluster, member, key)) == value:
+        return ActionCost()
+    replication = (await cluster.pd.config())["replication"]
+    locations, constrained = split_labels(replication.get("location-labels")), set[str]()
+    if str(replication.get("enable-placement-rules")).lower() == "true":
+        for rule in await cluster.pd.request("GET", "/config/rules") or ():
+            locations += [label.lower() for label in rule.get("location_labels") or ()]
+            constrained |= {constraint["key"].lower() for constraint in rule.get("label_constraints") or ()}
+    return ActionCost(risk=risk_of_label(key, before, locations, constrained))
+
+
+@action(effects=["set store.{member}.labels"], cost=_cost_of_labelling, undo=Undo(_read_label, _undo_set_label))
 async def set_label(
     cluster: ClusterAccess,
     member: StoreName,
@@ -149,7 +161,14 @@ def _undo_set_store_limit(before: Limits, after: Limits, **arguments: Any) -> li
     ]
 
 
-@action(effects=["set store.*.limit"], undo=Undo(_read_store_limits, _undo_set_store_limit))
+async def _cost_of_limiting(
+    cluster: ClusterAccess, rate: float, member: str | None = None, kind: str | None = None
+) -> ActionCost:
+    warning = "Moving replicas at this rate can slow clients down." if rate > HIGH_STORE_LIMIT else ""
+    return ActionCost(risk=risk_of_store_limit(rate), load_warning=warning)
+
+
+@action(effects=["set store.*.limit"], cost=_cost_of_limiting, undo=Undo(_read_store_limits, _undo_set_store_limit))
 async def set_store_limit(
     cluster: ClusterAccess,
     rate: Annotated[int | float, "replicas per minute", MinValue(0.001)],

@@ -22,6 +22,7 @@ FORCE = "--force-new-cluster"
 ELECTION_TIMEOUT_S = 60.0
 ID_MARGIN = 100_000_000
 UNSAFE_RECOVERY_PATH = "/admin/unsafe/remove-failed-stores"
+RECOVERY_TIMEOUT_S = 300  # as in pd-ctl; a recovery on real servers often takes more than a minute
 ABORT_GRACE_S = 100.0  # extra time that PD needs to abort a recovery after its timeout
 
 
@@ -151,7 +152,7 @@ def _split_member_names(members: str) -> list[str]:
 async def remove_failed_stores(
     cluster: ClusterAccess,
     members: Annotated[str, "comma-separated names of all permanently lost stores"],
-    timeout_s: Annotated[int, "seconds before PD aborts the recovery", MinValue(1)] = 60,
+    timeout_s: Annotated[int, "seconds before PD aborts the recovery", MinValue(1)] = RECOVERY_TIMEOUT_S,
 ) -> list[str]:
     """Recover regions that have lost quorum (`pd-ctl unsafe`). Writes may be lost, and the stores can never rejoin.
 

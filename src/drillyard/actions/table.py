@@ -81,6 +81,7 @@ class Action:
     operates: bool = False  # the action starts or stops members
     effects: tuple[Declaration, ...] = ()  # what the action changes; required unless it is read-only
     takes_down: TakesDown | None = None  # which members it takes down, for calls whose cost was not predicted
+    load_warning: str = ""  # the `ActionCost.load_warning` of an action without a `cost` function
 
     @property
     def python_name(self) -> str:
@@ -139,6 +140,7 @@ def action(
     operates: bool = False,
     effects: Sequence[Declaration] = (),
     takes_down: TakesDown | None = None,
+    load_warning: str = "",
 ) -> Callable[[Run], Action]:
     return lambda run: Action(
         run,
@@ -152,6 +154,7 @@ def action(
         operates or command is not None,
         tuple(effects),
         takes_down,
+        load_warning,
     )
 
 

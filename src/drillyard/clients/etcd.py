@@ -13,6 +13,9 @@ from drillyard.clients.calls import CallFailed
 from drillyard.clients.http import HttpClientResponse
 
 TTL_CONFIG_PREFIX = "/config/ttl/"
+SAVED_SAFE_POINT_KEY = "/tidb/store/gcworker/saved_safe_point"  # clients refuse to read below this timestamp
+OWN_SAFE_POINT_KEY = "/drillyard/gc/safe_point"  # the last safe point that Drillyard saved
+MIN_START_TS_PREFIX = "/tidb/server/minstartts/"  # each TiDB server registers its oldest running transaction here
 
 
 def encode_base64(data: bytes | str) -> str:
@@ -33,6 +36,12 @@ def parse_response(answer: HttpClientResponse, member: str) -> dict[str, Any]:
 def first_value_as_int(found: dict[str, Any]) -> int:
     """Decode the first value of a range response as a big-endian ID. Return 0 if the range is empty."""
     return int.from_bytes(decode_base64((found.get("kvs") or [{}])[0].get("value", "")), "big")
+
+
+def decimal_values(found: dict[str, Any]) -> list[int]:
+    """Return the values of a range response that are decimal numbers."""
+    values = (decode_base64(pair.get("value", "")) for pair in found.get("kvs") or ())
+    return [int(value) for value in values if value.isdigit()]
 
 
 def prefix_range(prefix: str) -> dict[str, str]:

@@ -9,6 +9,7 @@ from dataclasses import replace
 import pytest
 
 from drillyard.access import ClusterAccess
+from drillyard.actions import garbage
 from drillyard.api import Yard
 from drillyard.clients import etcd
 from drillyard.clients.calls import CallFailed
@@ -47,6 +48,7 @@ def owner(small_cluster, monkeypatch):
     """The owner's view of the cluster, with TiDB's key removed and shorter polling intervals for attached clusters."""
     monkeypatch.setattr(runtime, "CACHE_TTL_S", 0.0)
     monkeypatch.setattr(runtime, "POLL_S", 0.1)
+    monkeypatch.setattr(garbage, "CLIENT_CACHE_S", 0.0)
     call_pd(small_cluster, "/v3/kv/deleterange", {"key": GC_KEY})
     return small_cluster
 

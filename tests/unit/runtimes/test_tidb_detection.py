@@ -9,7 +9,6 @@ import pytest
 
 from drillyard.clients import calls, etcd
 from drillyard.clients.http import HttpClient, HttpClientResponse
-from drillyard.health.causes import warning_rules
 from drillyard.model.deployment import TidbPresence
 from drillyard.model.topology import Role
 from drillyard.runtimes.attached import queries, tidb
@@ -23,7 +22,7 @@ ABSENT, PRESENT, UNKNOWN = TidbPresence.ABSENT, TidbPresence.PRESENT, TidbPresen
 def serve_keys(monkeypatch, *keys):
     async def send(client, method, path, body, timeout_s):
         assert (method, path) == ("POST", "/v3/kv/range")
-        start, end = (etcd.decode_base64(body[bound]).decode() for bound in ("key", "range_end"))
+        start, end = (etcd.decode_base64(body.get(bound, "")).decode() for bound in ("key", "range_end"))
         found = [{"key": etcd.encode_base64(key)} for key in keys if start <= key < end]
         return HttpClientResponse(200, json.dumps({"header": {}} | ({"kvs": found} if found else {})).encode())
 
@@ -105,10 +104,3 @@ def test_tidb_is_detected_on_an_adopted_kubernetes_cluster(monkeypatch, tmp_path
     monkeypatch.setattr(plans, "update", lambda _, change: change(plan))
     deployment = asyncio.run(adopted.AdoptedCluster(SimpleNamespace(list=no_pods, place=place)).deployment(plan, 1))
     assert (deployment.tidb, deployment.may_probe_writes) == (PRESENT, False)
-
-
-@pytest.mark.parametrize("is_tidb", [False, True])
-def test_run_gc_is_not_recommended_for_tidb(is_tidb):
-    full = warning_rules.SurveyedStore("tikv-1", used=0.99, free=0.01)
-    (warning,) = warning_rules._check_gc(warning_rules.WarningRuleInput((full,), has_safe_point=False, is_tidb=is_tidb))
-    assert ("run-gc" in repr(warning)) != is_tidb

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 from contextlib import closing
+from typing import Any
 
 from drillyard.clients import calls, etcd
 from drillyard.clients.calls import CallFailed, Dial
@@ -28,16 +29,28 @@ async def detect(pd: str, dial: Dial = calls.dial_directly) -> TidbPresence:
 
 
 async def _query(client: HttpClient, prefix: str) -> TidbPresence:
-    body = {**etcd.prefix_range(prefix), "keys_only": True, "limit": 1}
     try:
-        found = etcd.parse_response(
-            await client.send("POST", "/v3/kv/range", body, timeout_s=REQUEST_TIMEOUT_S), client.address
-        )
+        found = await _read_range(client, {**etcd.prefix_range(prefix), "keys_only": True, "limit": 2})
+        names = list(etcd.decode_range(found, ""))
+        if names and not (names == [etcd.SAVED_SAFE_POINT_KEY] and await _is_own_safe_point(client)):
+            return TidbPresence.PRESENT
     except CallFailed:
         return TidbPresence.UNKNOWN
-    if found.get("kvs"):
-        return TidbPresence.PRESENT
     return TidbPresence.ABSENT if "header" in found else TidbPresence.UNKNOWN
+
+
+async def _is_own_safe_point(client: HttpClient) -> bool:
+    """True if `run-gc` saved the safe point, which clients look for under TiDB's prefix."""
+    saved, own = [
+        etcd.decimal_values(await _read_range(client, {"key": etcd.encode_base64(key)}))
+        for key in (etcd.SAVED_SAFE_POINT_KEY, etcd.OWN_SAFE_POINT_KEY)
+    ]
+    return bool(own) and saved == own
+
+
+async def _read_range(client: HttpClient, body: object) -> dict[str, Any]:
+    answer = await client.send("POST", "/v3/kv/range", body, timeout_s=REQUEST_TIMEOUT_S)
+    return etcd.parse_response(answer, client.address)
 
 
 class TidbTracker:
