@@ -19,7 +19,15 @@ from drillyard.clients import calls
 from drillyard.clients.calls import CallFailed
 from drillyard.errors import NotAllowed, NotServed, WrongState
 from drillyard.health.report import NullListener, ProgressListener, TimelineEntry
-from drillyard.model.deployment import BELONGS_TO_TIDB, TIDB_UNKNOWN, Deployment, TidbPresence, format_name_option
+from drillyard.model.deployment import (
+    BELONGS_TO_TIDB,
+    HAS_TXN_DATA,
+    TIDB_UNKNOWN,
+    TXN_DATA_UNKNOWN,
+    Deployment,
+    TidbPresence,
+    format_name_option,
+)
 from drillyard.model.member import DeployedMember
 from drillyard.model.observation import Observation, ObservedStore, Probe, ProbeFailure, Reading, store_at
 from drillyard.model.topology import Role
@@ -148,9 +156,8 @@ class ClusterAccess:
     async def require_raw_write_permission(self) -> None:
         """Raise NotAllowed unless RawKV writes are permitted, as of the last `refresh`.
 
-        Raw writes can damage a cluster that TiDB uses. That case is checked first, so that the error never suggests
-        `--allow-writes` when the option would not help. Raises NotServed if it is unknown whether TiDB uses the
-        cluster.
+        Raw writes can damage a cluster with transactional data. TiDB is checked first, so that the error does not
+        suggest `--allow-writes` when the option would not help. Raises NotServed if the kind of data is unknown.
         """
         is_tidb = self.deployment.tidb is TidbPresence.PRESENT and not self.deployment.is_foreign
         if is_tidb and (version := await self._api_version()) != 2:  # version 2 has a separate keyspace for raw keys
@@ -162,6 +169,15 @@ class ClusterAccess:
             )
         self.require_write_permission()
         self._check_tidb_known("writes are not allowed")
+        if self.deployment.has_txn_data:
+            raise NotAllowed(
+                f"raw writes to {self.name!r} are refused: {HAS_TXN_DATA}, and on API version 1 raw keys can become "
+                "region boundaries that its clients cannot decode",
+                "use a separate cluster for raw keys",
+            )
+        if self.deployment.has_txn_data is None:
+            fix = f"run `drillyard verify{format_name_option(self.name)}` to find the cause"
+            raise NotServed(f"writes are not allowed: {TXN_DATA_UNKNOWN}", fix)
 
     def require_gc_permission(self) -> None:
         """Raise NotAllowed unless the GC safe point may be advanced, as of the last `refresh`.
@@ -317,7 +333,8 @@ class ClusterAccess:
         """
         from drillyard.clients.etcd import parse_response
 
-        serving = (pd.name for pd in (await self.refresh()).members_with_role(Role.PD) if pd.running and not pd.paused)
+        pds = sorted((await self.refresh()).members_with_role(Role.PD), key=lambda pd: bool(pd.unreachable))
+        serving = (pd.name for pd in pds if pd.running and not pd.paused)
         if (member := member or next(serving, None)) is None:
             raise CallFailed(calls.REFUSED, "no PD member is running")
         return parse_response(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import (
     AbstractContextManager,
 )
@@ -20,6 +20,7 @@ from drillyard.inputs.quantities import Duration, parse_timeout
 from drillyard.model.deployment import DEFAULT_NAME
 from drillyard.model.topology import TLS_KEYS, Role, Topology
 from drillyard.operations import operate, status
+from drillyard.operations.attach import attach
 from drillyard.operations.prove import prove
 from drillyard.operations.scale import start_and_resize
 from drillyard.operations.status import DeploymentList, DeploymentStatus
@@ -103,19 +104,23 @@ class Yard:
         key: str | os.PathLike[str] | None = None,
         allow_writes: bool = False,
         allow_actions: bool = False,
+        address_map: Mapping[str, str] | None = None,
     ) -> DeploymentStatus:
         """Attach to a cluster that runs elsewhere, and call it `name`. Access is read-only by default.
 
         `pd` is the `host:port` of one or more PD members. Omit `pd` to change the permissions of a cluster that is
-        already attached. Raises `Misuse` for invalid arguments, and `NotServed` if no PD responds.
+        already attached. `address_map` maps advertised addresses or hosts to ones that this machine can reach.
+        Raises `Misuse` for invalid arguments, and `NotServed` if no PD responds.
         """
         paths = [str(Path.cwd() / path) for path in (cacert, cert, key) if path is not None]
         if 0 < len(paths) < len(TLS_KEYS[Role.PD]):
             raise Misuse("TLS needs three files", "give --cacert, --cert and --key")
         addresses = tuple(one.strip() for one in (pd.split(",") if isinstance(pd, str) else pd))
         tls_paths = (paths[0], paths[1], paths[2]) if paths else None
-        request = AttachRequest(name, addresses, tls_paths, allow_writes, allow_actions)
-        return await operate.attach(self._scope.open_cluster(name), request)
+        request = AttachRequest(
+            name, addresses, tls_paths, allow_writes, allow_actions, tuple((address_map or {}).items())
+        )
+        return await attach(self._scope.open_cluster(name), request)
 
     @property
     def home(self) -> Path:

@@ -19,6 +19,8 @@ from drillyard.model.topology import Role, Topology
 DEFAULT_NAME = "default"
 BELONGS_TO_TIDB = "the cluster belongs to TiDB"
 TIDB_UNKNOWN = "PD's etcd did not answer, so the cluster may belong to TiDB"
+HAS_TXN_DATA = "the cluster holds transactional data"
+TXN_DATA_UNKNOWN = "not every region could be read, so the cluster may hold transactional data"
 
 
 def format_name_option(name: str) -> str:
@@ -119,20 +121,27 @@ class Deployment:
     poll_s: float = 0.0  # minimum interval between observations
     tiflash: tuple[TiFlashStore, ...] = ()
     tidb: TidbPresence = TidbPresence.ABSENT
+    # Whether the cluster holds transactional data on API version 1, or None if unknown. This is checked only for an
+    # attached cluster without TiDB, and only if writes are allowed.
+    has_txn_data: bool | None = False
+    address_map: Mapping[str, str] = field(default_factory=dict)  # advertised address or host -> reachable one
+
+    @property
+    def is_transactional(self) -> bool:
+        return self.tidb is TidbPresence.PRESENT or bool(self.has_txn_data)
 
     @property
     def may_probe_writes(self) -> bool:
-        """True if write probes are allowed.
-
-        They can write to any region, so they are unsafe if TiDB uses the cluster.
-        """
-        return self.may_write and self.tidb is TidbPresence.ABSENT
+        """True if raw write probes are allowed. They write to any region, so transactional data rules them out."""
+        return self.may_write and self.tidb is TidbPresence.ABSENT and self.has_txn_data is False
 
     @property
     def why_no_write_probes(self) -> str:
-        """The reason why write probes are skipped despite the user's permission to write. Empty in all other cases."""
+        """The reason why raw write probes are skipped despite the user's permission to write, otherwise empty."""
         if not self.may_write or self.may_probe_writes:
             return ""
+        if self.tidb is TidbPresence.ABSENT:
+            return HAS_TXN_DATA if self.has_txn_data else TXN_DATA_UNKNOWN
         return BELONGS_TO_TIDB if self.tidb is TidbPresence.PRESENT else TIDB_UNKNOWN
 
     @property

@@ -1,4 +1,4 @@
-"""Run an operation on one member, or stop, adopt or attach a whole cluster.
+"""Run an operation on one member, or stop or adopt a whole cluster.
 
 The runtime performs and records each member operation. Before stopping a cluster, `down` saves an evidence bundle if
 a member has crashed since the last bundle. Afterwards, `down` verifies that all resources were released and reports
@@ -20,7 +20,6 @@ from drillyard.operations import hosts_file
 from drillyard.operations.healing import heal_faults
 from drillyard.operations.host_status import require_host_reachable
 from drillyard.operations.status import DeploymentStatus, runtime_status
-from drillyard.runtimes.contract import AttachRequest
 from drillyard.runtimes.trial_lock import is_in_trial
 from drillyard.system.waiting import run_shielded
 
@@ -136,12 +135,6 @@ async def adopt(cluster: ClusterAccess, project: str, context: str | None, names
         await cluster.runtime.adopt(project, cluster.name)
     else:
         await cluster.runtime.adopt_pods(project, cluster.name, context, "default" if namespace is None else namespace)
-    return await runtime_status(cluster)
-
-
-async def attach(cluster: ClusterAccess, request: AttachRequest) -> DeploymentStatus:
-    """Register an externally managed cluster and return its status."""
-    await cluster.runtime.attach(request)
     return await runtime_status(cluster)
 
 

@@ -16,7 +16,7 @@ from drillyard.load import progress_files
 from drillyard.load.control import RunningLoad, running
 from drillyard.load.plan import LoadPlan
 from drillyard.load.properties import BANK
-from drillyard.model.deployment import RuntimeEventKind, TidbPresence, format_name_option
+from drillyard.model.deployment import RuntimeEventKind, format_name_option
 from drillyard.system import locks
 
 LOCK_S = 3.0  # lock timeout: other load generators briefly hold the lock while they look for unused files
@@ -48,8 +48,8 @@ async def run_load_generator(cluster: ClusterAccess, plan: LoadPlan) -> AsyncIte
         endpoints, dials = deployment.pd_endpoints, _resolve_addresses(cluster)
         async with running(endpoints, plan, dials=dials, cluster_id=cluster.cluster_id, copy=copy) as load:
             tasks = [asyncio.create_task(_track_address_changes(cluster, load))]
-            if is_raw and deployment.is_attached and deployment.tidb is TidbPresence.ABSENT:
-                tasks.append(asyncio.create_task(_abort_when_tidb_appears(cluster, load)))
+            if is_raw and deployment.is_attached and not deployment.is_transactional:
+                tasks.append(asyncio.create_task(_abort_when_transactions_appear(cluster, load)))
             try:
                 yield load
             finally:
@@ -74,12 +74,12 @@ def _locked_load_files(cluster: ClusterAccess, history: str | None) -> Iterator[
             yield history, copy
 
 
-async def _abort_when_tidb_appears(cluster: ClusterAccess, load: RunningLoad) -> None:
-    """Abort the load if TiDB starts using the cluster.
+async def _abort_when_transactions_appear(cluster: ClusterAccess, load: RunningLoad) -> None:
+    """Abort the load if TiDB or another transactional client starts using the cluster.
 
     Errors from PD are ignored, because the load must keep running through a PD outage in order to measure it.
     """
-    while cluster.deployment.tidb is not TidbPresence.PRESENT:
+    while not cluster.deployment.is_transactional:
         await asyncio.sleep(cluster.deployment.poll_s)
         with contextlib.suppress(RuntimeRefusal):
             await cluster.refresh()

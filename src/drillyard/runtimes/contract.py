@@ -63,6 +63,7 @@ class AttachRequest:
     tls_paths: tuple[str, str, str] | None = None  # CA, certificate, private key
     may_write: bool = False
     may_act: bool = False
+    address_map: tuple[tuple[str, str], ...] = ()  # pairs of an advertised address or host and a reachable one
 
 
 class StoredPlan(Protocol):

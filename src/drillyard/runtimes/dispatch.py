@@ -101,6 +101,8 @@ class RuntimeDispatcher:
             if self.is_attached(request.name)
             else self._get_runtime(registry.ATTACHED)
         )
+        if request.address_map and runtime is not self._get_runtime(registry.ATTACHED):
+            raise Misuse(f"{request.name!r} is adopted, so Drillyard forwards its ports itself", "omit --map-address")
         await cast(SupportsAttach, runtime).attach(request)
 
     async def adopt_pods(self, cluster: str, name: str, context: str | None, namespace: str) -> None:

@@ -3,7 +3,7 @@
 import asyncio
 import json
 import signal
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 
 import httpx
 import pytest
@@ -16,6 +16,7 @@ from tests.support.ports import free_port
 from tests.support.sent_requests import Recorder, changes_in
 from tests.support.shell import CLI, Shell
 from tests.support.tls_files import security, write_certificate
+from tests.support.tunnels import tunnel
 
 pytestmark = pytest.mark.timeout(400)
 PROD = ("--name", "prod")
@@ -107,6 +108,37 @@ def test_tls_needs_certificates_for_the_addresses(drillyard, tmp_path, host, cod
         assert "certificate" in ran.err
 
 
+@pytest.mark.provokes("addresses-unreachable")
+def test_unreachable_addresses_are_reported_and_can_be_mapped(drillyard, tmp_path):
+    write_certificate(tmp_path)  # valid for 127.0.0.1, but not for localhost
+    topology = drillyard.topology(1, 1)
+    topology.write_text(security(tmp_path) + topology.read_text())
+    prod = Attached(drillyard, tmp_path, "--topology", str(topology))
+    files = "--cacert", f"{tmp_path}/cert.pem", "--cert", f"{tmp_path}/cert.pem", "--key", f"{tmp_path}/key.pem"
+    addresses = [prod.pd, *(prod.members[1]["addresses"][purpose] for purpose in ("client", "status"))]
+
+    def cause():
+        return prod("verify", "--json").document["error"]["cause"]["name"]
+
+    with ExitStack() as stack:
+        ports = {one: stack.enter_context(tunnel(one)) for one in addresses}
+        closed = [f"--map-address={one}=127.0.0.1:{free_port()}" for one in addresses]
+        options = "--pd", f"127.0.0.1:{stack.enter_context(tunnel(prod.pd))}", *files, *closed
+        for fixed, address in enumerate(addresses):
+            (finding,) = prod.attach(*options, "--json").document["findings"]
+            assert [one for one in addresses if f"{one} " in finding["measured"]] == addresses[fixed:]
+            assert finding["cause"] == cause() == "addresses-unreachable"
+            options = ("--map-address", f"{address}=localhost:{ports[address]}")
+        assert prod.attach(*options, "--allow-writes", "--json").document["findings"] == []
+        for words in (("verify", "--wait"), ("put", "k", "v"), ("load", "--keys=5", "--duration=1"), ("act", "locks")):
+            assert (ran := prod(*words)).code == exit_codes.OK, ran
+        assert prod.requests() == []  # nothing went to an advertised address
+
+        drillyard("kill", "tikv0")
+        assert prod.attach("--json").document["findings"] == []
+        assert cause() == "region-quorum-lost"
+
+
 @pytest.mark.parametrize(
     ("words", "code", "why"),
     [
@@ -114,6 +146,7 @@ def test_tls_needs_certificates_for_the_addresses(drillyard, tmp_path, host, cod
         (("Prod!", "--pd", "127.0.0.1:1"), 2, "not a valid cluster name"),
         (("prod", "--pd", "127.0.0.1"), 2, "HOST:PORT"),
         (("prod", "--pd", "127.0.0.1:70000"), 2, "HOST:PORT"),
+        (("prod", "--pd", "127.0.0.1:1", "--map-address", "a:1"), 2, "HOST:PORT=HOST:PORT"),
         (("prod", "--pd", ""), 2, "HOST:PORT"),
         (("prod", "--pd", "https://127.0.0.1:1"), 2, "--cacert"),
         (("prod", "--pd", "127.0.0.1:1", "--cacert", "ca.pem"), 2, "three files"),

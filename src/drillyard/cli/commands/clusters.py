@@ -394,42 +394,60 @@ def adopt(project: str, name: str | None, as_json: bool, **place: str | None) ->
 @option("--cacert", help="CA certificate for TLS.", metavar="FILE")
 @option("--cert", help="Client certificate for TLS.", metavar="FILE")
 @option("--key", help="Client private key for TLS.", metavar="FILE")
+@option(
+    "--map-address",
+    "mappings",
+    help="Reach an advertised HOST:PORT or HOST at another one, such as a tunnel. Can be repeated.",
+    metavar="FROM=TO",
+    multiple=True,
+)
 @option("--allow-writes", help="Allow writes by the health checks, `put` and `load`.")
 @option("--allow-actions", help="Allow actions that change the cluster.")
 @json_option
-def attach(name: str, pd: str | None, as_json: bool, **options: Any) -> int:
+def attach(name: str, pd: str | None, mappings: tuple[str, ...], as_json: bool, **options: Any) -> int:
     """Monitor any cluster by its PD address (read-only by default).
 
     Choose a NAME for the cluster, and pass it to other commands with --name. Drillyard does not start or stop the
     members of an attached cluster. To change the permissions later, run `attach` again without --pd.
 
-    Writes and actions that would damage TiDB's data are always refused.
+    Writes and actions that would damage TiDB or other transactional data are always refused.
     """
     from drillyard.cli import exit_codes
+    from drillyard.health.finding_report import finding_record
     from drillyard.model.deployment import BELONGS_TO_TIDB, TIDB_UNKNOWN, TidbPresence
     from drillyard.output import console, json_output
 
     command, yard = begin_command("attach", as_json)
 
     async def execute() -> int:
-        standing = await yard.attach(name, () if pd is None else pd, **options)
+        address_map = dict(mapping.partition("=")[::2] for mapping in mappings)
+        standing = await yard.attach(name, () if pd is None else pd, address_map=address_map, **options)
 
         def print_as_text() -> None:
             console.show_clusters([standing])
             console.show_members(standing.members, standing.tiflash)
+            if standing.used_by:
+                console.print_line(f"used by: {', '.join(standing.used_by)}")
             allowed = {"writes": options["allow_writes"], "admin changes": options["allow_actions"]}
             console.print_line(
                 "; ".join(f"{what}: {'allowed' if may else 'not allowed'}" for what, may in allowed.items())
             )
             if standing.tidb is TidbPresence.PRESENT:
                 console.print_line(
-                    f"note: {BELONGS_TO_TIDB}, so write probes are skipped and run-gc is refused; "
+                    f"note: {BELONGS_TO_TIDB}, so run-gc is refused; "
                     "raw writes are refused unless it uses API version 2"
                 )
             elif standing.tidb is TidbPresence.UNKNOWN and any(allowed.values()):
                 console.print_line(f"note: {TIDB_UNKNOWN}; raw writes and run-gc are refused until etcd responds")
+            for finding in standing.findings:
+                console.print_line(f"{console.format_finding(finding)}\n  fix: {finding.fix}")
 
-        return command.report_result(exit_codes.OK, print_as_text, deployment=json_output.status_to_json(standing))
+        return command.report_result(
+            exit_codes.OK,
+            print_as_text,
+            deployment=json_output.status_to_json(standing),
+            findings=[finding_record(finding) for finding in standing.findings],
+        )
 
     return run_with_recovery(command, execute)
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from drillyard.health.causes import machine, members, processes, progress, quorums
+from drillyard.health.causes import addresses, machine, members, processes, progress, quorums
 from drillyard.health.causes.cause import NO_DATA_LOST, UNKNOWN, RuleMatch
 from drillyard.health.causes.exit_rules import (
     FREE_SPACE_FIX,
@@ -139,6 +139,7 @@ STATE_RULES: tuple[StateRule, ...] = (
         f"{NO_DATA_LOST}; after max-store-down-time, PD rebuilds the replicas on other stores if any are available",
         _UNREACHABLE_FIX,
     ),
+    StateRule(*addresses.RULE_FIELDS),
     StateRule(
         "crashed",
         "A member panicked or crashed with a signal such as SIGSEGV or SIGABRT.",

@@ -16,9 +16,9 @@ from drillyard.model.deployment import TiFlashStore
 from drillyard.model.member import EMULATED, REAL, DeployedMember, EndedBy, Exit
 from drillyard.model.observation import EMULATOR_MARK, ObservedStore, ProbeFailure
 from drillyard.model.topology import Role, safe_name
+from drillyard.runtimes.attached.addresses import is_address
 from drillyard.runtimes.attached.plans import KnownMember
 
-ADDRESS = re.compile(r"([A-Za-z0-9_.-]{1,253}|\[[0-9A-Fa-f:.]{2,45}\]):([1-9][0-9]{0,4})")
 # A store's status address is unusable with these hosts, because they point to this machine instead of the store.
 _UNADVERTISED = re.compile(r"|0\.0\.0\.0|\[::1?\]|127\.0\.0\.1|localhost")
 STATUS_PORT = "20180"
@@ -33,11 +33,6 @@ class MemberListing:
     stores: Mapping[str, ObservedStore] = field(default_factory=dict)  # keyed by member name
     started_at: Mapping[str, float] = field(default_factory=dict)
     tiflash: tuple[TiFlashStore, ...] = ()
-
-
-def is_address(text: str) -> bool:
-    found = ADDRESS.fullmatch(text)
-    return found is not None and int(found[2]) < 1 << 16
 
 
 def parse_cluster_id(members: Any) -> int:
@@ -121,7 +116,9 @@ def down_reason(failure: ProbeFailure | None, store: ObservedStore | None, is_he
     return failure.text if failure.kind == calls.REFUSED or is_healthy is False else ""
 
 
-def build_member(known: KnownMember, started_at: float | None, why: str, down_since: float) -> DeployedMember:
+def build_member(
+    known: KnownMember, started_at: float | None, why: str, down_since: float, unreachable: tuple[str, ...]
+) -> DeployedMember:
     return DeployedMember(
         name=known.name,
         role=known.role,
@@ -131,4 +128,5 @@ def build_member(known: KnownMember, started_at: float | None, why: str, down_si
         started_at=started_at or None,
         addresses=known.addresses,
         is_attached=True,
+        unreachable=unreachable,
     )

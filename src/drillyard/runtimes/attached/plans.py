@@ -13,6 +13,7 @@ from msgspec import Struct
 
 from drillyard.clients.calls import split_address
 from drillyard.model.topology import TLS_KEYS, Member, Profile, Purpose, Role, Topology
+from drillyard.runtimes.attached.addresses import is_valid_mapping
 from drillyard.runtimes.plan_files import read_plan, write_private
 from drillyard.runtimes.registry import ATTACHED
 
@@ -34,6 +35,14 @@ class Attachment(Struct, frozen=True):
     tls_paths: tuple[str, str, str] | None = None
     may_write: bool = False
     may_act: bool = False
+    address_map: dict[str, str] = {}
+
+
+class FirstFailure(Struct, frozen=True):
+    """What PD reported about a store when connecting to it first failed. See `reachability`."""
+
+    last_heartbeat: float = 0.0
+    started_at: float = 0.0
 
 
 class AttachedPlan(Struct, frozen=True):
@@ -42,6 +51,7 @@ class AttachedPlan(Struct, frozen=True):
     directory: Path
     attachment: Attachment
     members: tuple[KnownMember, ...]
+    first_failures: dict[str, FirstFailure] = {}  # keyed by member name
 
     @property
     def name(self) -> str:
@@ -83,9 +93,12 @@ def load(directory: Path) -> AttachedPlan | None:
         try:
             attachment = msgspec.convert(content["attachment"], Attachment)
             members = msgspec.convert(content["members"], tuple[KnownMember, ...])
+            failures = msgspec.convert(content.get("first_failures", {}), dict[str, FirstFailure])
         except msgspec.ValidationError as error:
             raise ValueError(error) from error
-        plan = AttachedPlan(directory, attachment, members)
+        if not all(is_valid_mapping(*pair) for pair in attachment.address_map.items()):
+            raise ValueError("the address map is invalid")
+        plan = AttachedPlan(directory, attachment, members, failures)
         _ = plan.topology  # validates the members
         return plan
 
@@ -93,5 +106,10 @@ def load(directory: Path) -> AttachedPlan | None:
 
 
 def save(plan: AttachedPlan) -> None:
-    content = {"format": FORMAT, "attachment": plan.attachment, "members": plan.members}
+    content = {
+        "format": FORMAT,
+        "attachment": plan.attachment,
+        "members": plan.members,
+        "first_failures": plan.first_failures,
+    }
     write_private(plan.directory / ATTACHED.plan_file, json.dumps(msgspec.to_builtins(content), indent=1) + "\n")

@@ -16,6 +16,7 @@ from drillyard.runtimes.attached.discovery import MemberListing, parse_cluster_i
 
 REQUEST_TIMEOUT_S = 2.0
 CONNECT_TIMEOUT_S = 1.0
+TUNNEL_CLOSE_S = 0.25  # a tunnel accepts every connection, and closes it if the far end refuses
 MAX_CONCURRENT_CONNECTS = 256
 _NOT_BOOTSTRAPPED = (None, "0001-01-01T00:00:00Z")
 NO_STORES: dict[str, Any] = {"stores": []}
@@ -76,36 +77,47 @@ async def _fetch_stores(address: str, dial: Dial) -> Any:
         raise
 
 
-async def fetch_pd_health(address: str) -> dict[str, bool]:
+async def fetch_pd_health(address: str, dial: Dial) -> dict[str, bool]:
     """Return the health of each PD member as seen by the PD leader, or an empty dict if the request fails."""
     with suppress(CallFailed):
-        return dict(response_parsing.parse_health(await _get(address, "/health")).healthy)
+        return dict(response_parsing.parse_health(await _get(address, "/health", dial)).healthy)
     return {}
 
 
-async def _get(address: str, path: str, dial: Dial = calls.dial_directly) -> Any:
+async def _get(address: str, path: str, dial: Dial) -> Any:
     with closing(PdApi.for_member(address, dial, REQUEST_TIMEOUT_S)) as pd:
         return await pd.request("GET", path)
 
 
-async def check_connections(addresses: Sequence[str]) -> list[ProbeFailure | None]:
-    """Open a TCP connection to each address without sending data.
-
-    Return one result per address: None if the connection succeeded, otherwise the failure.
-    """
+async def check_connections(addresses: Sequence[str], dial: Dial) -> dict[str, ProbeFailure]:
+    """Open a TCP connection to each address without sending data, and return the failures by address."""
     semaphore = asyncio.Semaphore(MAX_CONCURRENT_CONNECTS)
 
-    async def try_connect(address: str) -> ProbeFailure | None:
+    async def try_connect(address: str) -> CallFailed | None:
+        target = dial(address)
+        shown = address if target == address else f"{address} via {target}"
         try:
-            async with semaphore, asyncio.timeout(CONNECT_TIMEOUT_S):
-                _, writer = await asyncio.open_connection(*calls.split_address(address))
+            async with semaphore:
+                async with asyncio.timeout(CONNECT_TIMEOUT_S):
+                    reader, writer = await asyncio.open_connection(*calls.split_address(target))
+                with closing(writer):
+                    if target != address and await _is_closed_at_once(reader):
+                        raise ConnectionRefusedError
         except TimeoutError:
-            failed = calls.timeout_error(address, CONNECT_TIMEOUT_S)
+            return calls.timeout_error(shown, CONNECT_TIMEOUT_S)
         except OSError as error:
-            failed = calls.from_os_error(address, error)
-        else:
-            writer.close()
-            return None
-        return ProbeFailure(failed.kind, failed.text)
+            return calls.from_os_error(shown, error)
+        return None
 
-    return await asyncio.gather(*map(try_connect, addresses))
+    results = zip(addresses, await asyncio.gather(*map(try_connect, addresses)), strict=True)
+    return {address: ProbeFailure(failed.kind, failed.text) for address, failed in results if failed}
+
+
+async def _is_closed_at_once(reader: asyncio.StreamReader) -> bool:
+    try:
+        async with asyncio.timeout(TUNNEL_CLOSE_S):
+            return not await reader.read(1)
+    except TimeoutError:
+        return False
+    except ConnectionError:
+        return True

@@ -34,9 +34,12 @@ from drillyard.model.deployment import (
 )
 from drillyard.model.member import DeployedMember
 from drillyard.model.topology import Role, TopologyError
-from drillyard.runtimes.attached import discovery, plans, queries, tidb
+from drillyard.runtimes.attached import plans, queries, tidb
+from drillyard.runtimes.attached.addresses import MappedRoute, is_address, is_valid_mapping
 from drillyard.runtimes.attached.discovery import MemberListing
 from drillyard.runtimes.attached.plans import AttachedPlan, Attachment
+from drillyard.runtimes.attached.reachability import check_members
+from drillyard.runtimes.attached.txn_data import TxnDataTracker
 from drillyard.runtimes.cluster_ids import record_cluster_id
 from drillyard.runtimes.contract import AttachRequest, MemberRoute, Notify, UpRequest
 from drillyard.runtimes.home import Home, remove_data
@@ -47,6 +50,8 @@ from drillyard.wire import tls
 POLL_S = 3.0
 CACHE_TTL_S = 2.0  # how long to cache the member list, which a single observation reads several times
 MAX_PD_ADDRESSES = 16
+HEARTBEAT_WAIT_S = 12.0  # stores send PD a heartbeat every 10 s
+HEARTBEAT_POLL_S = 1.0
 
 
 def create(home: Home) -> AttachedRuntime:
@@ -56,11 +61,13 @@ def create(home: Home) -> AttachedRuntime:
 @dataclass(frozen=True, slots=True)
 class _ClusterSnapshot:
     at: float  # monotonic
-    cluster_id: int
+    attachment: Attachment
     members: tuple[DeployedMember, ...]
     tiflash: tuple[TiFlashStore, ...]
     is_foreign: bool
     tidb: TidbPresence
+    has_txn_data: bool | None
+    is_undecided: bool  # a store may be either down or unreachable from this machine
 
 
 class AttachedRuntime:
@@ -69,6 +76,7 @@ class AttachedRuntime:
         self.home = home
         self._snapshots: dict[str, _ClusterSnapshot] = {}
         self._tidb: dict[int, tidb.TidbTracker] = defaultdict(tidb.TidbTracker)  # keyed by cluster ID
+        self._txn_data: dict[int, TxnDataTracker] = defaultdict(TxnDataTracker)
         self._refresh_lock = asyncio.Lock()
 
     def load_plan(self, name: str) -> AttachedPlan | None:
@@ -89,8 +97,11 @@ class AttachedRuntime:
             raise Misuse(f"no cluster is attached as {name!r}", "specify a PD address with --pd HOST:PORT")
         pd = _parse_pd_addresses(request) if before is None or request.pd else before.attachment.pd
         paths = request.tls_paths or (before.attachment.tls_paths if before and not request.pd else None)
+        address_map = (before.attachment.address_map if before and not request.pd else {}) | _parse_address_map(request)
+        advertised = {reachable: address for address, reachable in address_map.items()}
+        pd = tuple(advertised.get(address, address) for address in pd)  # the certificate has the advertised name
         wanted = Attachment(
-            pd, before.attachment.cluster_id if before else 0, paths, request.may_write, request.may_act
+            pd, before.attachment.cluster_id if before else 0, paths, request.may_write, request.may_act, address_map
         )
         if before is not None and (pd, paths) == (before.attachment.pd, before.attachment.tls_paths):
             # Skip discovery, so that permissions can be revoked while PD is down.
@@ -101,7 +112,17 @@ class AttachedRuntime:
             (plan.directory / "data").mkdir(mode=0o700, parents=True, exist_ok=True)
             plan.directory.chmod(0o700)
             plans.save(plan)
+        await self._test_all_addresses(name)
         record_cluster_id(await self.deployment(name), plan.attachment.cluster_id)
+
+    async def _test_all_addresses(self, name: str) -> None:
+        """Test every address, and wait for the heartbeats that tell unreachable stores from dead ones."""
+        gives_up_at = environment.monotonic() + HEARTBEAT_WAIT_S
+        while True:
+            seen = self._snapshots[name] = await self._take_snapshot(self._require_plan(name), (), is_attaching=True)
+            if not seen.is_undecided or environment.monotonic() >= gives_up_at:
+                return
+            await asyncio.sleep(HEARTBEAT_POLL_S)
 
     async def _discover_plan(self, name: str, wanted: Attachment) -> AttachedPlan:
         _configure_tls(wanted, wanted.pd)
@@ -110,9 +131,11 @@ class AttachedRuntime:
         except OSError as error:
             fix = "provide a CA certificate, a client certificate and its unencrypted key, all in PEM format"
             raise Misuse(f"cannot load the TLS files: {error}", fix) from error
-        found = await queries.discover(wanted.pd, None)
+        found = await queries.discover(wanted.pd, None, dial=_dial(wanted))
         if found.listed is None:
-            fix = "check the addresses; a PD with TLS needs --cacert, --cert and --key"
+            fix = (
+                "check the addresses; a PD with TLS needs --cacert, --cert and --key, and behind a tunnel --map-address"
+            )
             raise NotServed(f"cannot get the member list from any PD: {found.failure}", fix)
         if wanted.cluster_id not in (0, found.cluster_id):
             fix = f"use another name, or detach that cluster first with `drillyard down{format_name_option(name)}`"
@@ -143,7 +166,7 @@ class AttachedRuntime:
     async def deployment(self, name: str) -> Deployment:
         async with self._refresh_lock:
             plan, seen = self._require_plan(name), self._snapshots.get(name)
-            is_same = seen is not None and seen.cluster_id == plan.attachment.cluster_id
+            is_same = seen is not None and seen.attachment == plan.attachment
             if seen is None or not is_same or environment.monotonic() - seen.at > CACHE_TTL_S:
                 seen = self._snapshots[name] = await self._take_snapshot(plan, seen.members if seen and is_same else ())
         plan = self._require_plan(name)
@@ -160,32 +183,46 @@ class AttachedRuntime:
             keeper_pid=None,
             started_at=None,
             is_adopted=True,
-            may_write=plan.attachment.may_write and not seen.is_foreign,
+            may_write=plan.attachment.may_write and seen.attachment.may_write and not seen.is_foreign,
             may_act=plan.attachment.may_act and not seen.is_foreign,
             is_foreign=seen.is_foreign,
             poll_s=POLL_S,
             tiflash=seen.tiflash,
             tidb=seen.tidb,
+            has_txn_data=seen.has_txn_data,
+            address_map=plan.attachment.address_map,
         )
 
-    async def _take_snapshot(self, plan: AttachedPlan, before: Iterable[DeployedMember]) -> _ClusterSnapshot:
-        found = await self._discover(plan)
+    async def _take_snapshot(
+        self, plan: AttachedPlan, before: Iterable[DeployedMember], *, is_attaching: bool = False
+    ) -> _ClusterSnapshot:
+        attachment, found = plan.attachment, await self._discover(plan)
         pd, listed = found.pd, found.listed or MemberListing(plan.members)
-        _configure_tls(plan.attachment, (address for member in listed.members for address in member.addresses.values()))
-        detected = await tidb.detect(pd) if pd else None
-        failures = await queries.check_connections([member.addresses["client"] for member in listed.members])
-        pairs = list(zip(listed.members, failures, strict=True))
-        is_silent = any(failed and failed.kind != calls.REFUSED for member, failed in pairs if member.role is Role.PD)
-        health = await queries.fetch_pd_health(pd) if pd and is_silent else {}
-        since = {member.name: member.exit.at for member in before if member.exit is not None}
-        members = []
-        for member, failure in pairs:
-            why = discovery.down_reason(failure, listed.stores.get(member.name), health.get(member.name))
-            down_since = since.get(member.name, environment.now())
-            members.append(discovery.build_member(member, listed.started_at.get(member.name), why, down_since))
-        now, cluster_id = environment.monotonic(), plan.attachment.cluster_id
-        presence = self._tidb[cluster_id].update(detected, now)
-        return _ClusterSnapshot(now, cluster_id, tuple(members), listed.tiflash, found.is_any_foreign, presence)
+        _configure_tls(attachment, (address for member in listed.members for address in member.addresses.values()))
+        detected = await tidb.detect(pd, _dial(attachment)) if pd else None
+        presence = self._tidb[attachment.cluster_id].update(detected, environment.monotonic())
+        members, reach = await check_members(plan, pd, listed, before, is_attaching=is_attaching)
+        if pd and reach.first_failures != plan.first_failures:
+            self._update_plan(plan, first_failures=reach.first_failures)
+        has_txn_data = (
+            attachment.may_write and presence is TidbPresence.ABSENT and await self._has_txn_data(attachment, pd)
+        )
+        return _ClusterSnapshot(
+            environment.monotonic(),
+            attachment,
+            members,
+            listed.tiflash,
+            found.is_any_foreign,
+            presence,
+            has_txn_data,
+            bool(reach.undecided),
+        )
+
+    async def _has_txn_data(self, attachment: Attachment, pd: str) -> bool | None:
+        tracker = self._txn_data[attachment.cluster_id]
+        if pd and tracker.is_due:
+            await tracker.check([pd], attachment.cluster_id, _dial(attachment))
+        return tracker.is_present
 
     async def _discover(self, plan: AttachedPlan) -> queries.DiscoveryResult:
         """Get the current member list from PD, and save the list if it has changed.
@@ -200,26 +237,28 @@ class AttachedRuntime:
         _configure_tls(attachment, (*members, *attachment.pd))
         # Writes can go to any PD, so every PD must be checked for the right cluster ID.
         is_careful = attachment.may_write or attachment.may_act
-        found = await queries.discover(members, attachment.cluster_id, waits_for_all=is_careful)
+        found = await queries.discover(members, attachment.cluster_id, waits_for_all=is_careful, dial=_dial(attachment))
         if found.listed is None and not found.is_any_foreign:
-            found = await queries.discover([one for one in attachment.pd if one not in members], attachment.cluster_id)
+            found = await queries.discover(
+                [one for one in attachment.pd if one not in members], attachment.cluster_id, dial=_dial(attachment)
+            )
         if found.listed is not None and found.listed.members != plan.members:
             try:
                 _ = replace(plan, members=found.listed.members).topology
             except TopologyError:
                 return queries.DiscoveryResult(is_any_foreign=found.is_any_foreign)
-            self._save_members(plan, found.listed)
+            self._update_plan(plan, members=found.listed.members)
         return found
 
-    def _save_members(self, before: AttachedPlan, listed: MemberListing) -> None:
-        """Save the new member list.
+    def _update_plan(self, before: AttachedPlan, **changes: object) -> None:
+        """Save changes to the plan.
 
         The plan is reloaded first, because another command may have changed the permissions or detached the cluster.
         """
         with self.home.planning_lock():
             plan = self.load_plan(before.name)
             if plan is not None and plan.attachment.cluster_id == before.attachment.cluster_id:
-                plans.save(replace(plan, members=listed.members))
+                plans.save(replace(plan, **changes))
 
     async def watch(self, name: str) -> AsyncIterator[MemberEvent]:
         """Yield nothing: an attached cluster has no source of member events."""
@@ -235,10 +274,10 @@ class AttachedRuntime:
 
     @asynccontextmanager
     async def open_route(self, deployment: Deployment) -> AsyncIterator[MemberRoute]:
-        yield MemberRoute()
+        yield MappedRoute(deployment.address_map)
 
     async def direct_route(self, deployment: Deployment) -> MemberRoute:
-        return MemberRoute()
+        return MappedRoute(deployment.address_map)
 
     async def has_data(self, name: str) -> bool:
         return True
@@ -288,7 +327,7 @@ def _parse_pd_addresses(request: AttachRequest) -> tuple[str, ...]:
         raise Misuse(f"too many PD addresses ({len(request.pd)})", f"give at most {MAX_PD_ADDRESSES}; one is enough")
     for url in request.pd:
         scheme = url.rpartition("://")[0]
-        if scheme not in ("", "http", "https") or not discovery.is_address(calls.strip_scheme(url)):
+        if scheme not in ("", "http", "https") or not is_address(calls.strip_scheme(url)):
             raise Misuse(f"{short_repr(url)} is not a valid PD address", "use HOST:PORT, such as pd0.example.org:2379")
         if scheme and (scheme == "https") != bool(request.tls_paths):
             raise Misuse(
@@ -296,6 +335,20 @@ def _parse_pd_addresses(request: AttachRequest) -> tuple[str, ...]:
                 "use https with --cacert, --cert and --key, or http without them",
             )
     return tuple(dict.fromkeys(map(calls.strip_scheme, request.pd)))
+
+
+def _parse_address_map(request: AttachRequest) -> dict[str, str]:
+    for advertised, reachable in request.address_map:
+        if not is_valid_mapping(advertised, reachable):
+            raise Misuse(
+                f"cannot map {short_repr(advertised)} to {short_repr(reachable)}",
+                "use HOST:PORT=HOST:PORT, or HOST=HOST to keep the ports",
+            )
+    return dict(request.address_map)
+
+
+def _dial(attachment: Attachment) -> calls.Dial:
+    return MappedRoute(attachment.address_map).resolve_address
 
 
 def _configure_tls(attachment: Attachment, addresses: Iterable[str]) -> None:
