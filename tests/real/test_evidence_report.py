@@ -72,8 +72,9 @@ def test_every_page_loads_alone_and_fits(chromium: Browser, bundle: Path, width:
 def test_the_headline_says_what_is_wrong_without_a_click(chromium: Browser, bundle: Path) -> None:
     chromium.load_page((bundle / "index.html").as_uri(), 1280)
     said = chromium.evaluate("document.querySelector('header.head').innerText")
-    for words in ("tikv1 was terminated by an external signal (SIGKILL)", "cause", "next", "drillyard"):
+    for words in ("tikv1 was terminated by an external signal (SIGKILL)", "cause", "fix", "drillyard start tikv1"):
         assert words in said
+    assert "next" not in said.splitlines(), "the finding's fix replaces the next command"
     assert chromium.evaluate("document.querySelector('header.head').getBoundingClientRect().top") < 200
     assert chromium.evaluate("document.title").startswith("default: evidence saved at ")
 

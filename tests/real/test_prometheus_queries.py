@@ -72,6 +72,9 @@ def firing(names: set[str]) -> dict[str, dict[str, int]]:
 def test_rules_and_panels_mean_the_same(release: str, tmp_path: Path) -> None:
     tests = [scenario(name, series_of(release, leaders), firing(alerts)) for name, (leaders, alerts) in CASES.items()]
     tests.append(scenario("no PD answers", {'up{job="pd"}': 0}, firing({"MemberDown", "PdWithoutLeader"})))
+    for severity, alert in (("critical", "CriticalFinding"), ("warning", "WarningFinding")):
+        finding = f'drillyard_finding_open{{cause="slow-disk", severity="{severity}", subject="tikv0"}}'
+        tests.append(scenario(alert, {finding: 1}, firing({alert})))
     series = series_of(release, (1, 0, 0))
     for kind in ("kv_get", "kv_batch_get_command", "kv_batch_get", "check_leader"):
         series[f'tikv_grpc_msg_duration_seconds_count{{type="{kind}"}}'] = "0+5"

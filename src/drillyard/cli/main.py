@@ -100,9 +100,11 @@ def _report_usage_error(error: Any) -> int:
     if "--json" in sys.argv[1:]:
         import json
 
+        from drillyard.output.json_output import envelope
+
         error_record = {"kind": "bad-input", "text": error.format_message(), "mend": fix}
         command = (context.info_name or "") if context is not None and context.parent is not None else "drillyard"
-        print(json.dumps({"format": 1, "command": command, "ok": False, "exit_code": 2, "error": error_record}))
+        print(json.dumps(envelope(command, 2, error=error_record)))
     else:
         print(f"error: {error.format_message()}\n  fix: {fix}", file=sys.stderr)
     return 2

@@ -62,7 +62,7 @@ class FindingsUpdate:
         for tracked in self.open:
             finding = tracked.finding
             pairs = {(finding.cause, subject) for subject in finding.subjects or ("",)}
-            if tracked.last == self.at or not pairs & covered:
+            if tracked.last == self.at or not (tracked.explains_failure or pairs & covered):
                 shown[finding] = None
                 covered |= pairs
         return tuple(shown)

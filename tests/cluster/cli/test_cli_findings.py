@@ -125,6 +125,10 @@ def test_all_interfaces_are_silent_during_a_trial(yard):
         assert yard("verify", "--fail-on-warning").code == exit_codes.OK
 
 
+def test_a_usage_error_has_the_key_findings(drillyard):
+    assert drillyard("verify", "--json", "--no-such-option").document["findings"] == []
+
+
 @pytest.mark.parametrize("command", ["verify", "diagnose"])
 def test_a_warning_fails_the_command_only_on_request(yard, command):
     assert yard(command).code == exit_codes.OK

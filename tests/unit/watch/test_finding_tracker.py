@@ -11,7 +11,7 @@ from drillyard.output.watch_lines import WatchFormatter
 from drillyard.watch.alerts import webhook_payload
 from drillyard.watch.finding_tracker import FindingsUpdate, track_findings
 from drillyard.watch.watcher import Health
-from tests.support.sample_findings import FAILED_CHECK, SILENT, SLOW
+from tests.support.sample_findings import CUT_OFF, FAILED_CHECK, SILENT, SLOW
 
 
 def track(*surveys, has_pd_leader=True):
@@ -51,6 +51,11 @@ def test_subjects_come_and_go_separately():
 
 def test_the_cause_of_a_failed_check_clears_when_the_checks_pass():
     assert events(track([SILENT, SLOW], []))[2:] == [(2, "closed", "not-serving/tikv1")]
+
+
+def test_only_the_latest_explanation_of_a_failed_check_is_listed():
+    update = track_findings(track([SILENT])[0], 2, [CUT_OFF], FAILED_CHECK, has_pd_leader=True)
+    assert update.findings == (CUT_OFF,)
 
 
 def test_a_warning_does_not_clear_without_a_pd_leader():

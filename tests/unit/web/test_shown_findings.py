@@ -7,6 +7,7 @@ from web_scenes import KILLED, NOW, killed, picture
 
 from drillyard.evidence.contents import BundleContents, BundleSubject
 from drillyard.evidence.report.index import render_report
+from drillyard.health.finding_report import finding_record
 from drillyard.health.report import Report, ReportOutcome
 from drillyard.output import console, json_output
 from drillyard.web.state import DashboardData, build_state
@@ -64,6 +65,19 @@ def test_an_earlier_warning_does_not_explain_a_new_failure():
 
 def test_the_dashboard_is_not_green_before_the_first_survey():
     assert build_state(DashboardData("x", picture=picture(), findings=None))["head"]["tone"] == "wait"
+
+
+def test_the_record_in_json_output_and_evidence_bundles():
+    assert finding_record(SLOW) == {
+        "cause": "slow-disk",
+        "severity": "warning",
+        "subjects": ["tikv0"],
+        "measured": "syncs take 300 ms",
+        "threshold": "100 ms",
+        "evidence": "curl tikv0",
+        "fix": "replace it",
+        "data": "no data is lost",
+    }
 
 
 @pytest.mark.parametrize("command", ["verify", "diagnose"])
