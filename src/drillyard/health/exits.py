@@ -34,7 +34,7 @@ def describe_exit(end: Exit) -> str:
     if end.by in _EXIT_PHRASES:
         how = _EXIT_PHRASES[end.by]
         return f"{how}, then killed because it did not exit in time" if end.is_forced else how
-    if end.by in (EndedBy.NOT_STARTED, EndedBy.UNSCHEDULABLE, EndedBy.UNBOUND, EndedBy.NO_IMAGE):
+    if end.by in (EndedBy.NOT_STARTED, EndedBy.UNSCHEDULABLE, EndedBy.UNBOUND, EndedBy.NO_IMAGE, EndedBy.REJECTED):
         return f"could not be started: {end.error}"
     if end.by is EndedBy.UNREACHED:
         return f"is down ({end.error})"

@@ -129,12 +129,18 @@ async def down_orphans(scope: OperationContext) -> tuple[DownReport, ...]:
     return tuple(done)
 
 
-async def adopt(cluster: ClusterAccess, project: str, context: str | None, namespace: str | None) -> DeploymentStatus:
-    """Start managing an existing Compose project or TiDB Operator cluster, and return its status."""
-    if context is None and namespace is None:
+async def adopt(
+    cluster: ClusterAccess,
+    project: str,
+    context: str | None,
+    namespace: str | None,
+    tls_paths: tuple[str, str, str] | None = None,
+) -> DeploymentStatus:
+    """Start managing an existing Compose project or Kubernetes cluster, and return its status."""
+    if context is None and namespace is None and tls_paths is None:
         await cluster.runtime.adopt(project, cluster.name)
     else:
-        await cluster.runtime.adopt_pods(project, cluster.name, context, "default" if namespace is None else namespace)
+        await cluster.runtime.adopt_pods(project, cluster.name, context, namespace, tls_paths)
     return await runtime_status(cluster)
 
 

@@ -52,6 +52,7 @@ class UpRequest:
     relays: bool = False  # put relays in front of real servers, to support `Ability.LINK_RULES`
     context: str | None = None  # Kubernetes context
     hides_host: bool = False  # local members report `emulator.host.standard_host` instead of this machine
+    namespace: str | None = None  # an existing Kubernetes namespace to run in
 
 
 @dataclass(frozen=True, slots=True)
@@ -199,8 +200,15 @@ class SupportsKubeContexts(SupportsAttach, Protocol):
     method sets Drillyard's permissions on such a cluster.
     """
 
-    async def adopt_pods(self, cluster: str, name: str, context: str | None, namespace: str) -> None:
-        """Register a cluster that TiDB Operator manages, under the given name."""
+    async def adopt_pods(
+        self,
+        cluster: str,
+        name: str,
+        context: str | None,
+        namespace: str | None,
+        tls_paths: tuple[str, str, str] | None,
+    ) -> None:
+        """Register a cluster that TiDB Operator or kubectl manages, under the given name."""
 
     def forward(self, deployment: Deployment) -> AbstractAsyncContextManager[MemberRoute]:
         """Forward the members' ports to this machine for the duration of the block.

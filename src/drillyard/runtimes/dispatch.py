@@ -80,8 +80,9 @@ class RuntimeDispatcher:
         if chosen is not there and request.name in self.cluster_names():
             fix = f"use another name, or remove the cluster and its data first ({removal_command(request.name)})"
             raise PlanDiffers(f"cluster {request.name!r} already exists on the {there.name} runtime", fix)
-        if request.context is not None and not chosen.has_contexts:
-            raise Misuse(f"the {chosen.name} runtime does not support --context", "add --runtime kubernetes")
+        for option, value in (("--context", request.context), ("--namespace", request.namespace)):
+            if value is not None and not chosen.has_contexts:
+                raise Misuse(f"the {chosen.name} runtime does not support {option}", "add --runtime kubernetes")
         return await self._get_runtime(chosen).prepare(request)
 
     async def start(self, plan: StoredPlan, notify: Notify = lambda _: None) -> Deployment:
@@ -105,9 +106,16 @@ class RuntimeDispatcher:
             raise Misuse(f"{request.name!r} is adopted, so Drillyard forwards its ports itself", "omit --map-address")
         await cast(SupportsAttach, runtime).attach(request)
 
-    async def adopt_pods(self, cluster: str, name: str, context: str | None, namespace: str) -> None:
+    async def adopt_pods(
+        self,
+        cluster: str,
+        name: str,
+        context: str | None,
+        namespace: str | None,
+        tls_paths: tuple[str, str, str] | None,
+    ) -> None:
         await cast(SupportsKubeContexts, self._get_runtime(registry.KUBERNETES)).adopt_pods(
-            cluster, name, context, namespace
+            cluster, name, context, namespace, tls_paths
         )
 
     def forward(self, deployment: Deployment) -> AbstractAsyncContextManager[MemberRoute]:

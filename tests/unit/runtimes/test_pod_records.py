@@ -52,6 +52,8 @@ HELD = hold_annotation("a", EndedBy.KILL, 1050.0)
         ),
         (member(RUNS, annotations={"drillyard/held": "["}), "running", None),
         (member(KILLED, deletionTimestamp=MADE), "starting", None),
+        (member(RUNS, deletionTimestamp=MADE, now=990.0), "starting", None),
+        (member(RUNS, deletionTimestamp=MADE), "running", None),
         (member(waiting("ContainerCreating")), "starting", None),
         (member(waiting("ImagePullBackOff")), "exited", EndedBy.NO_IMAGE),
         (member(unscheduled="1 Insufficient memory", now=1005.0), "starting", None),

@@ -10,7 +10,8 @@ from hypothesis import strategies as st
 from drillyard.errors import Misuse
 from drillyard.inputs.topology_file import parse_topology
 from drillyard.model.topology import Profile, Topology
-from drillyard.runtimes.kubernetes.manifests import PodSettings, build_objects, labels_of
+from drillyard.runtimes.kubernetes.manifests import build_objects, labels_of
+from drillyard.runtimes.kubernetes.pod_settings import PodSettings
 from drillyard.runtimes.vendor_tools import render_tidb_cluster, render_tiup_topology
 from drillyard.runtimes.yaml_text import dump_documents
 

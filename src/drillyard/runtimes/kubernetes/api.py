@@ -1,78 +1,47 @@
-"""A small Kubernetes API client for one namespace, with objects as plain dicts.
-
-This is the only module that uses lightkube, and only to read the kubeconfig and configure authentication. Requests
-are sent directly over HTTP, because lightkube's typed API lacks port forwarding, previous container logs and
-preconditions.
-"""
+"""A small Kubernetes API client for one namespace, with objects as plain dicts."""
 
 from __future__ import annotations
 
 import asyncio
 import json
-import os
 import re
 from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager
-from pathlib import Path
 from typing import Any
+from urllib.parse import quote
 
 from drillyard.errors import MissingPermission, Misuse, RuntimeRefusal
-from drillyard.inputs.limits import short_repr
+from drillyard.runtimes.kubernetes.kubeconfig import load_context
 from drillyard.runtimes.kubernetes.manifests import Object
 from drillyard.runtimes.kubernetes.plans import KubeLocation
 
 try:
     import httpx2
-    import yaml
+    import yaml  # noqa: F401  # for `kubeconfig`
     from httpx2.websockets import AsyncWebSocketSession, HTTPXWSException, WebSocketUpgradeError
-    from lightkube import ConfigError, KubeConfig, SingleConfig
-    from lightkube.config.client_adapter import ConnectionParams
     from wsproto.utilities import ProtocolError
+
+    from drillyard.runtimes.kubernetes.transport import ContextTransport
 except ModuleNotFoundError as missing:
     _FIX = "run `pip install '.[kubernetes]'` in your Drillyard checkout"
     raise Misuse(f"the Kubernetes runtime needs the package {missing.name}", _FIX) from missing
 
 REQUEST_TIMEOUT_S = 30.0
+WATCH_S = 30  # the API server ends each watch after this long, so a longer silence means a dead connection
+MAX_PARALLEL_LISTS = 8
 MAX_LOG_BYTES = 8 << 20
 STATUS_CHANNEL = 3  # the exec channel that carries a command's exit status
-GROUPS = {"statefulsets": "apps", "deployments": "apps", "jobs": "batch", "poddisruptionbudgets": "policy"}
+GROUPS = {"statefulsets": "apps", "poddisruptionbudgets": "policy"}
 # Distinguishes RBAC denials from the 403 responses of quotas and admission controllers.
 _RBAC_DENIAL = re.compile(r'User ".*" cannot |^cannot open a stream to ')
-_BAD_CONFIG = (ConfigError, OSError, ValueError, LookupError, TypeError, AttributeError, AssertionError, yaml.YAMLError)
+_EVENTS = (("/api/v1", "events"), ("/apis/events.k8s.io/v1", "events"))
+_METADATA_ONLY = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json"
 
 
 class KubernetesRefused(RuntimeRefusal):
     def __init__(self, problem: str, fix: str = "", status: int = 0) -> None:
         super().__init__(problem, fix)
         self.status = status  # HTTP status, or 0 if there was no response
-
-
-def find_kubeconfig(context: str) -> str:
-    """Return the first file in KUBECONFIG that defines the context. Raises Misuse if none does."""
-    listed = filter(None, os.environ.get("KUBECONFIG", "").split(os.pathsep))
-    paths = [Path(one).expanduser().absolute() for one in listed] or [Path.home() / ".kube" / "config"]
-    known: list[str] = []
-    for path in filter(Path.exists, paths):
-        with _translate_config_errors(str(path)):
-            known += KubeConfig.from_file(path).contexts
-        if context in known:
-            return str(path)
-    problem = f"there is no context {short_repr(context)}" if context else "no Kubernetes context was specified"
-    there = (
-        f"pass --context with one of: {', '.join(known)}"
-        if known
-        else f"{paths[0]} defines no contexts, so check KUBECONFIG"
-    )
-    raise Misuse(problem, there)
-
-
-@contextmanager
-def _translate_config_errors(kubeconfig: str) -> Iterator[None]:
-    try:
-        yield
-    except _BAD_CONFIG as error:  # parser errors may quote a secret, so only their type is shown
-        why = str(error) if isinstance(error, ConfigError | OSError) else type(error).__name__
-        raise Misuse(f"{kubeconfig} cannot be used: {why}", "see `kubectl config view`") from None
 
 
 class KubernetesApi:
@@ -82,14 +51,17 @@ class KubernetesApi:
         self.place = place
         self._clients: dict[asyncio.AbstractEventLoop, tuple[httpx2.AsyncClient, AsyncGenerator[None, None]]] = {}
 
+    def in_namespace(self, namespace: str) -> KubernetesApi:
+        """Return a client for another namespace that shares this client's connections and credentials."""
+        other = KubernetesApi(KubeLocation(self.place.kubeconfig, self.place.context, namespace))
+        other._clients = self._clients
+        return other
+
     async def _client(self) -> httpx2.AsyncClient:
         loop = asyncio.get_running_loop()
         if loop not in self._clients:
-            with _translate_config_errors(self.place.kubeconfig):
-                config: SingleConfig | None = KubeConfig.from_file(self.place.kubeconfig).get(self.place.context)
-                assert config is not None
-                options = ConnectionParams(timeout=httpx2.Timeout(REQUEST_TIMEOUT_S)).httpx_params(config)
-            client = httpx2.AsyncClient(**options, limits=httpx2.Limits(max_connections=None))
+            transport = ContextTransport(load_context(self.place.kubeconfig, self.place.context))
+            client = httpx2.AsyncClient(base_url=transport.server, transport=transport, timeout=REQUEST_TIMEOUT_S)
             self._clients[loop] = client, self._close_with_loop(loop, client)
             await anext(self._clients[loop][1])
         return self._clients[loop][0]
@@ -106,18 +78,18 @@ class KubernetesApi:
 
     def _path(self, plural: str, *more: str) -> str:
         root = f"/apis/{GROUPS[plural]}/v1" if plural in GROUPS else "/api/v1"
-        place = () if plural == "namespaces" else ("namespaces", self.place.namespace)
+        place = () if plural == "namespaces" else ("namespaces", quote(self.place.namespace, safe=""))
         return "/".join((root, *place, plural, *more))
 
     @contextmanager
     def _translate_errors(self) -> Iterator[None]:
         try:
             yield
-        except (httpx2.HTTPError, HTTPXWSException, ProtocolError, ConfigError, OSError, ExceptionGroup) as error:
+        except (httpx2.HTTPError, HTTPXWSException, ProtocolError, OSError, ExceptionGroup) as error:
             first: BaseException = error
             while isinstance(first, BaseExceptionGroup):
                 first = first.exceptions[0]
-            if isinstance(first, RuntimeRefusal):
+            if isinstance(first, RuntimeRefusal | Misuse):
                 raise first from None
             if isinstance(first, WebSocketUpgradeError):
                 raise self._status_error(
@@ -132,7 +104,9 @@ class KubernetesApi:
     def _status_error(self, status: int, message: str) -> RuntimeRefusal:
         if status == httpx2.codes.FORBIDDEN and _RBAC_DENIAL.search(message):
             return MissingPermission(f"Kubernetes denied the request: {message}")
-        return KubernetesRefused(f"Kubernetes returned HTTP {status}: {message:.400}", status=status)
+        login = f"log in again, and check with `kubectl --context {self.place.context} version`"
+        fix = login if status == httpx2.codes.UNAUTHORIZED else ""
+        return KubernetesRefused(f"Kubernetes returned HTTP {status}: {message:.400}", fix, status)
 
     def _raise_for_status(self, answer: httpx2.Response) -> None:
         if not answer.is_success:
@@ -142,12 +116,15 @@ class KubernetesApi:
                 message = answer.text
             raise self._status_error(answer.status_code, message)
 
-    async def _send(self, method: str, path: str, body: object = None, kind: str = "json", **params: Any) -> Any:
-        """Send a request and return the decoded response. A 404 returns None, except for patches."""
-        content, headers = None if body is None else json.dumps(body), {"Content-Type": f"application/{kind}"}
+    async def _send(
+        self, method: str, path: str, body: object = None, kind: str = "json", accept: str = "*/*", **params: Any
+    ) -> Any:
+        """Send a request and return the decoded response. A 404 returns None for GET and DELETE."""
+        content = None if body is None else json.dumps(body)
+        headers = {"Content-Type": f"application/{kind}", "Accept": accept}
         with self._translate_errors():
             answer = await (await self._client()).request(method, path, content=content, headers=headers, params=params)
-        if answer.status_code == httpx2.codes.NOT_FOUND and kind == "json":
+        if answer.status_code == httpx2.codes.NOT_FOUND and method in ("GET", "DELETE"):
             return None
         self._raise_for_status(answer)
         try:
@@ -167,6 +144,34 @@ class KubernetesApi:
         """Return the matching objects, keyed by name."""
         found = await self._send("GET", self._path(plural), labelSelector=_selector(labels or {}), **params)
         return {one["metadata"]["name"]: one for one in (found or {}).get("items") or ()}
+
+    async def list_every_kind(self) -> Sequence[tuple[str, Object]]:
+        """Return (plural, metadata-only object) for everything that would be deleted with the namespace, except events.
+
+        Raises RuntimeRefusal if any kind, including a custom resource, cannot be listed.
+        """
+        slots = asyncio.Semaphore(MAX_PARALLEL_LISTS)
+
+        async def fetch(path: str, key: str, accept: str = "*/*") -> Sequence[Object]:
+            async with slots:
+                if (found := await self._send("GET", path, accept=accept)) is None:
+                    raise KubernetesRefused(f"Kubernetes does not serve {path}")
+                return found.get(key) or ()
+
+        groups = await fetch("/apis", "groups")
+        roots = ["/api/v1", *(f"/apis/{one['groupVersion']}" for group in groups for one in group["versions"])]
+        with self._translate_errors():
+            async with asyncio.TaskGroup() as tasks:
+                served = {root: tasks.create_task(fetch(root, "resources")) for root in roots}
+                lists = []
+                for root, kinds in served.items():
+                    for kind in await kinds:
+                        plural = kind["name"]
+                        is_deleted = kind["namespaced"] and {"delete", "deletecollection"} & set(kind["verbs"] or ())
+                        if is_deleted and "/" not in plural and (root, plural) not in _EVENTS:
+                            path = f"{root}/namespaces/{self.place.namespace}/{plural}"
+                            lists.append((plural, tasks.create_task(fetch(path, "items", _METADATA_ONLY))))
+        return [(plural, one) for plural, listed in lists for one in listed.result()]
 
     async def apply(self, wanted: Object) -> Object:
         path = self._path(plural_of(wanted), wanted["metadata"]["name"])
@@ -206,10 +211,12 @@ class KubernetesApi:
 
     # ---- Streams ----
 
-    async def stream_lines(self, plural: str, *more: str, **params: Any) -> AsyncGenerator[str, None]:
+    async def stream_lines(
+        self, plural: str, *more: str, silence_s: float | None = None, **params: Any
+    ) -> AsyncGenerator[str, None]:
         """Yield the lines of a streaming response, such as a watch or a followed log."""
         with self._translate_errors():
-            timeout = httpx2.Timeout(REQUEST_TIMEOUT_S, read=None)
+            timeout = httpx2.Timeout(REQUEST_TIMEOUT_S, read=silence_s)
             async with (await self._client()).stream(
                 "GET", self._path(plural, *more), params=params, timeout=timeout
             ) as answer:
@@ -220,7 +227,9 @@ class KubernetesApi:
                     yield line
 
     def watch_pods(self, labels: Mapping[str, str]) -> AsyncGenerator[str, None]:
-        return self.stream_lines("pods", watch=True, labelSelector=_selector(labels))
+        return self.stream_lines(
+            "pods", silence_s=1.5 * WATCH_S, watch=True, timeoutSeconds=WATCH_S, labelSelector=_selector(labels)
+        )
 
     async def log(self, pod: str, container: str, lines: int, *, is_previous: bool) -> bytes:
         """Return the last lines of a container's log, or b"" if the container does not exist."""

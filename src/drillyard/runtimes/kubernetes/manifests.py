@@ -10,21 +10,22 @@ Images must provide /bin/sh, and the server at /pd-server or /tikv-server.
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
-from msgspec import Struct, field
-
 from drillyard.errors import Misuse
-from drillyard.inputs.quantities import parse_bytes
+from drillyard.inputs.limits import short_repr
 from drillyard.model.topology import LOOPBACK, Purpose, Role, ServerPaths, Topology, render_config, tolerated_failures
 from drillyard.runtimes import store_settings
-from drillyard.runtimes.containers import GRACE_S, IMAGES, MEMORY, PORTS, container_settings
+from drillyard.runtimes.containers import GRACE_S, PORTS, container_settings
+from drillyard.runtimes.kubernetes.pod_settings import PodSettings as PodSettings
 
 Object = dict[str, Any]
 
 MANAGER, COMPONENT = "app.kubernetes.io/managed-by", "app.kubernetes.io/component"
+INSTANCE = "app.kubernetes.io/instance"
 CONFIG, STATE, VOLUME = "/etc/drillyard", "/run/drillyard", "/data"
 DATA = f"{VOLUME}/server"  # a subdirectory, because the volume root may contain other files
 HOLD_FILE, PID_FILE = f"{STATE}/hold", f"{STATE}/pid"
@@ -40,13 +41,10 @@ exec "$0" "$@"
 READINESS_ENDPOINTS = {Role.PD: ("/health", Purpose.CLIENT), Role.TIKV: ("/status", Purpose.STATUS)}
 
 
-class PodSettings(Struct, frozen=True):
-    """Pod images and resources. A memory value of 0 means no limit, and an empty storage class selects the default."""
-
-    images: dict[Role, str] = field(default_factory=lambda: dict(IMAGES))
-    memory: dict[Role, int] = field(default_factory=lambda: {role: parse_bytes(MEMORY[role]) for role in Role})
-    volume_bytes: int = 10 << 30
-    storage_class: str = ""
+def check_namespace(namespace: str) -> str:
+    if not re.fullmatch(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?", namespace):
+        raise Misuse(f"{short_repr(namespace)} is not a valid namespace name", "see `kubectl get namespaces`")
+    return namespace
 
 
 def namespace_of(name: str) -> str:
@@ -54,7 +52,7 @@ def namespace_of(name: str) -> str:
 
 
 def labels_of(name: str) -> dict[str, str]:
-    return {MANAGER: "drillyard", "app.kubernetes.io/instance": namespace_of(name)}
+    return {MANAGER: "drillyard", INSTANCE: namespace_of(name)}
 
 
 def pod_names(topology: Topology) -> dict[str, str]:
@@ -62,7 +60,7 @@ def pod_names(topology: Topology) -> dict[str, str]:
     return {member.name: f"{role.value}-{at}" for role in Role for at, member in enumerate(topology.of_role(role))}
 
 
-def pod_topology(name: str, asked: Topology) -> Topology:
+def pod_topology(namespace: str, asked: Topology) -> Topology:
     """Return the topology with pod host names and ports. Raises Misuse for unsupported settings."""
     pods, members = pod_names(asked), []
     for member in asked.members:
@@ -76,24 +74,23 @@ def pod_topology(name: str, asked: Topology) -> Topology:
             )
         if any("\n" in flag for flag in member.flags):
             raise Misuse(f"{member.name}: a flag contains a line break", "remove the line break")
-        host = f"{pods[member.name]}.{member.role.value}.{namespace_of(name)}.svc"
+        host = f"{pods[member.name]}.{member.role.value}.{namespace}.svc"
         ports = {purpose: port for (role, purpose), port in PORTS.items() if role is member.role}
         members.append(replace(member, host=host, ports=ports, listen="0.0.0.0"))  # noqa: S104 - isolated
     return replace(asked, members=tuple(members))
 
 
-def build_objects(name: str, asked: Topology, settings: PodSettings) -> list[Object]:
-    """Return the cluster's Kubernetes objects in creation order."""
-    topology, labels = pod_topology(name, asked), labels_of(name)
+def build_objects(name: str, asked: Topology, settings: PodSettings, existing: str | None = None) -> list[Object]:
+    """Return the cluster's Kubernetes objects in creation order. The first is a namespace, unless one is `existing`."""
+    namespace = namespace_of(name) if existing is None else check_namespace(existing)
+    topology, labels = pod_topology(namespace, asked), labels_of(name)
 
     def build_object(api: str, kind: str, own_name: str, **parts: object) -> Object:
-        place = {} if kind == "Namespace" else {"namespace": namespace_of(name)}
+        place = {} if kind == "Namespace" else {"namespace": namespace}
         return {"apiVersion": api, "kind": kind, "metadata": {"name": own_name, **place, "labels": labels}, **parts}
 
-    found = [
-        build_object("v1", "Namespace", namespace_of(name)),
-        build_object("v1", "ConfigMap", "members", data=_config_map_files(topology)),
-    ]
+    found = [] if existing else [build_object("v1", "Namespace", namespace)]
+    found.append(build_object("v1", "ConfigMap", "members", data=_config_map_files(topology)))
     for role in Role:
         own = {**labels, COMPONENT: role.value}
         found += [
@@ -150,9 +147,14 @@ def _stateful_set(topology: Topology, role: Role, labels: Mapping[str, str], set
         "enableServiceLinks": False,
         "terminationGracePeriodSeconds": grace_s(topology, role),
         "affinity": {"podAntiAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [apart]}},
+        "securityContext": _security_context(settings.user),
         "containers": [_container_spec(role, settings)],
         "volumes": [{"name": "members", "configMap": {"name": "members"}}, {"name": "state", "emptyDir": {}}],
     }
+    if settings.pull_secrets:
+        pod["imagePullSecrets"] = [{"name": name} for name in settings.pull_secrets]
+    if settings.tolerations:
+        pod["tolerations"] = list(settings.tolerations)
     claim = {
         "accessModes": ["ReadWriteOnce"],
         "resources": {"requests": {"storage": format_quantity(settings.volume_bytes)}},
@@ -168,13 +170,25 @@ def _stateful_set(topology: Topology, role: Role, labels: Mapping[str, str], set
     }
 
 
+def _security_context(user: int) -> Object:
+    """Build the pod's security context. Unless `user` is 0, it meets the `restricted` Pod Security Standard."""
+    ids = dict.fromkeys(("runAsUser", "runAsGroup", "fsGroup"), user)
+    non_root = {"runAsNonRoot": True, **ids, "fsGroupChangePolicy": "OnRootMismatch"} if user else {}
+    return {**non_root, "seccompProfile": {"type": "RuntimeDefault"}}
+
+
+def _resources(role: Role, settings: PodSettings) -> Object:
+    memory = {"memory": format_quantity(settings.memory[role])} if settings.memory[role] else {}
+    cpus = {"requests": settings.cpu_request[role], "limits": settings.cpu_limit[role]}
+    return {kind: memory | ({"cpu": f"{cpu}m"} if cpu else {}) for kind, cpu in cpus.items() if memory or cpu}
+
+
 def _container_spec(role: Role, settings: PodSettings) -> Object:
     """Build the server's container spec.
 
     There is no liveness probe, because a restart does not help a recovering store or a PD that has lost quorum.
     """
     path, purpose = READINESS_ENDPOINTS[role]
-    memory = {"memory": format_quantity(settings.memory[role])}
     mounts = {CLAIM: VOLUME, "members": CONFIG, "state": STATE}
     return {
         "name": role.value,
@@ -183,7 +197,7 @@ def _container_spec(role: Role, settings: PodSettings) -> Object:
         "env": [{"name": "POD", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}],
         "ports": [{"name": name, "containerPort": port} for name, port in _ports(role)],
         "readinessProbe": {"httpGet": {"path": path, "port": purpose.value}, "periodSeconds": 5, "timeoutSeconds": 3},
-        **({"resources": {"requests": memory, "limits": memory}} if settings.memory[role] else {}),
+        "resources": _resources(role, settings),
         "securityContext": {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}},
         "volumeMounts": [{"name": name, "mountPath": path} for name, path in mounts.items()],
     }

@@ -1,23 +1,24 @@
 """Create, inspect and delete a cluster's Kubernetes objects.
 
-Objects without the cluster's labels are never changed.
+Only objects that belong to the cluster are changed; see `ownership`.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
-from contextlib import ExitStack, asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager, suppress
 from dataclasses import replace
 
-from drillyard.errors import Busy, MissingPermission, PlanDiffers, WrongState
+from drillyard.errors import Busy, MissingPermission, Misuse, WrongState
 from drillyard.model.deployment import ContainerNetwork, Deployment, Operation
 from drillyard.model.member import EMULATED, REAL, DeployedMember, EndedBy, Exit
 from drillyard.model.topology import Role
-from drillyard.runtimes.kubernetes import manifests, plans, records
-from drillyard.runtimes.kubernetes.api import GROUPS, KubernetesApi, plural_of
+from drillyard.runtimes.kubernetes import manifests, ownership, plans, records
+from drillyard.runtimes.kubernetes.api import KubernetesApi
 from drillyard.runtimes.kubernetes.forwarding import loopback_address_for
 from drillyard.runtimes.kubernetes.manifests import COMPONENT, Object
+from drillyard.runtimes.kubernetes.ownership import CLAIMS, MANAGED_KINDS, OWNER, RELEASED
 from drillyard.runtimes.kubernetes.plans import KubernetesPlan
 from drillyard.runtimes.registry import KUBERNETES
 from drillyard.system import locks
@@ -26,12 +27,7 @@ from drillyard.system.waiting import CLOCK, Deadline, poll_until
 POLL_S = 0.3
 DELETE_TIMEOUT_S = 120.0
 APPLY_LOCK, STOP_LOCK = "apply.lock", "stop.lock"  # lock files in the cluster directory
-# The namespace annotation that identifies the owner. Labels are not enough, because a cluster with the same name in
-# another Drillyard home directory has the same labels.
-OWNER, RELEASED = "drillyard/owner", ""
 PROVISION_TIMEOUT_S = 45.0  # time allowed for dynamic volume provisioning
-CLAIMS = "persistentvolumeclaims"
-MANAGED_KINDS = ("statefulsets", "poddisruptionbudgets", "services", "configmaps")
 PERMISSIONS = {
     "namespaces": ("get", "create", "patch", "delete"),
     **dict.fromkeys(MANAGED_KINDS, ("get", "list", "create", "patch", "delete")),
@@ -39,10 +35,8 @@ PERMISSIONS = {
     "pods": ("get", "list", "watch", "patch", "delete"),
     "pods/log": ("get",),
     **dict.fromkeys(("pods/exec", "pods/portforward"), ("get", "create")),
-    **dict.fromkeys(("events", "secrets", "deployments", "jobs"), ("list",)),
+    "events": ("list",),
 }
-# ConfigMaps that the platform adds to every namespace.
-SYSTEM_CONFIG_MAPS = ("kube-root-ca.crt", "istio-ca-root-cert", "openshift-service-ca.crt")
 
 
 def network_of(plan: KubernetesPlan) -> ContainerNetwork:
@@ -56,28 +50,18 @@ class Namespace:
         self.plan = plan
         self._checked_pod_uids: set[str] = set()  # the pod UIDs at the last namespace ownership check
 
-    async def list_owned(self, plural: str) -> dict[str, Object]:
-        return await self.api.list(plural, self.plan.labels)
+    async def list_owned(self, plural: str, role: Role | None = None) -> dict[str, Object]:
+        plan = self.plan
+        found = await self.api.list(plural, plan.labels | ({COMPONENT: role.value} if role else {}))
+        return {name: one for name, one in found.items() if plan.is_attached or ownership.is_owned(plan, plural, one)}
 
-    def _is_owned(self, one: Object) -> bool:
-        return self.plan.labels.items() <= dict(one["metadata"].get("labels", {})).items()
-
-    async def fetch_namespace(self) -> Object | None:
-        """Return the cluster's namespace, or None if it does not exist.
-
-        Raises PlanDiffers if another owner holds the namespace. A namespace that an earlier cluster has released has
-        no owner, and is returned as usual.
-        """
-        found = await self.api.get("namespaces", self.plan.place.namespace)
-        if found is not None and not (self._is_owned(found) and _owner_of(found) in (RELEASED, self.plan.owner)):
-            place = self.plan.place
-            problem = f"namespace {place.namespace} in context {place.context!r} does not belong to this cluster"
-            raise PlanDiffers(problem, "use another name (--name), or delete the namespace if it is no longer needed")
-        return found
+    async def fetch_owner_record(self) -> Object | None:
+        return await ownership.fetch_record(self.api, self.plan)
 
     async def check_permissions(self) -> None:
-        asked = [(verb, resource) for resource, verbs in PERMISSIONS.items() for verb in verbs]
-        # send the first request alone, because authenticating may run a credential plugin
+        resources = [one for one in PERMISSIONS if self.plan.owns_namespace or one != "namespaces"]
+        asked = [(verb, resource) for resource in resources for verb in PERMISSIONS[resource]]
+        # send the first request alone, so that a credential plugin that fails is not run for every request
         first = await self.api.is_allowed(*asked[0])
         answers = [first, *await asyncio.gather(*(self.api.is_allowed(*one) for one in asked[1:]))]
         if missing := [" ".join(one) for one, may in zip(asked, answers, strict=True) if not may]:
@@ -85,6 +69,15 @@ class Namespace:
             raise MissingPermission(
                 f"the user of context {self.plan.place.context!r} lacks permission to {permissions}"
             )
+
+    async def check_available(self) -> None:
+        """Raise an error if a new cluster cannot be created in the namespace."""
+        await self.check_permissions()
+        name = self.plan.place.namespace
+        with suppress(MissingPermission):  # a user may be unable to read the namespace that they work in
+            if not self.plan.owns_namespace and await self.api.get("namespaces", name) is None:
+                raise Misuse(f"namespace {name} does not exist", "create it, or omit --namespace")
+        await ownership.check_names_are_free(self.api, self.plan)
 
     # ---- Creating and updating ----
 
@@ -114,31 +107,11 @@ class Namespace:
             if not is_start and not await self.list_owned("statefulsets"):
                 raise WrongState(f"{self.plan.name} was taken down during the operation", "see `drillyard status`")
             self.plan = plan = plans.update(self.plan.directory, change)
-            namespace, *others = manifests.build_objects(plan.name, plan.requested_topology, plan.settings)
-            await self._claim_namespace(namespace)
-            for one in await asyncio.gather(
-                *(self.api.get(plural_of(other), other["metadata"]["name"]) for other in others)
-            ):
-                if one is not None and not self._is_owned(one):
-                    title = f"{one['kind']} {one['metadata']['name']} in {plan.place.namespace}"
-                    raise PlanDiffers(
-                        f"{title} does not belong to this cluster", "remove it, or use another name (--name)"
-                    )
-            for one in others:
+            await ownership.claim(self.api, plan)
+            for one in manifests.build_objects(plan.name, plan.requested_topology, plan.settings, plan.place.namespace):
                 if plan.holds_stores and (one["kind"], one["metadata"]["name"]) == ("StatefulSet", Role.TIKV.value):
                     one["spec"]["replicas"] = 0
                 await self.api.apply(one)
-
-    async def _claim_namespace(self, wanted: Object) -> None:
-        """Create the namespace, or take it over if an earlier cluster has released it.
-
-        If two processes race, only one succeeds.
-        """
-        found, mark = await self.fetch_namespace(), {OWNER: self.plan.owner}
-        if found is None:
-            await self.api.create({**wanted, "metadata": {**wanted["metadata"], "annotations": mark}})
-        elif _owner_of(found) == RELEASED:
-            await self.api.annotate("namespaces", found, mark)
 
     # ---- Status ----
 
@@ -146,7 +119,7 @@ class Namespace:
         plan, is_applying = self.plan, locks.is_held(self.plan.directory / APPLY_LOCK)
         pods = await self.list_owned("pods")
         if not pods.keys().isdisjoint(plan.pods.values()) and self._checked_pod_uids != _uids(pods):
-            await self.fetch_namespace()  # a cluster from another home directory could have the same labels
+            await self.fetch_owner_record()  # a cluster from another home directory could have the same labels
             self._checked_pod_uids = _uids(pods)
         topology, names, now = plan.topology, plan.pods, CLOCK.now()
         sets = await self.list_owned("statefulsets") if not pods.keys() >= set(names.values()) else {}
@@ -196,8 +169,9 @@ class Namespace:
     async def _explain_missing_pod(self, member: DeployedMember, stateful_set: Object, now: float) -> DeployedMember:
         about = f"reason=FailedCreate,involvedObject.uid={stateful_set['metadata']['uid']}"
         for event in (await self.api.list("events", fieldSelector=about)).values():
-            if records.is_recurring(event, now):
-                end = Exit(None, None, False, now, by=EndedBy.NOT_STARTED, error=event["message"])
+            pod = records.rejected_pod(event, stateful_set, now)
+            if pod in self.plan.pods.values() and await self.api.get("pods", pod) is None:
+                end = Exit(None, None, False, now, by=EndedBy.REJECTED, error=records.rejection_reason(event))
                 return replace(member, running=False, exit=end)
         return records.mark_starting(member, "its pod is being created", now)
 
@@ -215,31 +189,24 @@ class Namespace:
     async def _remove(self, *, with_data: bool) -> tuple[list[str], list[str]]:
         sets, left = await self.list_owned("statefulsets"), []
         for role in reversed(Role):
-            labels = {**self.plan.labels, COMPONENT: role.value}
             if role.value in sets:
                 await self.api.delete("statefulsets", sets[role.value])
-            for pod in (await self.api.list("pods", labels)).values():
+            for pod in (await self.list_owned("pods", role)).values():
                 await self.api.delete("pods", pod, 1 if with_data else None)
-            left += await self._wait_until_deleted("pods", labels, quickly=with_data)
+            left += await self._wait_until_deleted("pods", role, quickly=with_data)
         for plural in (*MANAGED_KINDS, CLAIMS) if with_data else MANAGED_KINDS:
             for one in (await self.list_owned(plural)).values():
                 await self.api.delete(plural, one)
-            left += await self._wait_until_deleted(plural, self.plan.labels)
+            left += await self._wait_until_deleted(plural)
         kept = [f"claim {name}" for name in await self.list_owned(CLAIMS) if not with_data]
-        if with_data and not left:
-            kept = await self._describe_foreign_objects()
-            if not kept:
-                left = await self._remove_namespace()
-            elif (namespace := await self.fetch_namespace()) is not None:
-                await self.api.annotate("namespaces", namespace, {OWNER: RELEASED})
-        return left, kept
+        return await self._release_namespace() if with_data and not left else (left, kept)
 
-    async def _wait_until_deleted(self, plural: str, labels: dict[str, str], *, quickly: bool = False) -> list[str]:
+    async def _wait_until_deleted(self, plural: str, role: Role | None = None, *, quickly: bool = False) -> list[str]:
         found: dict[str, Object] = {}
 
         async def is_gone() -> bool | None:
             nonlocal found
-            found = await self.api.list(plural, labels)
+            found = await self.list_owned(plural, role)
             for one in found.values():  # a StatefulSet that has just been deleted can still create a pod
                 if "deletionTimestamp" not in one["metadata"]:
                     await self.api.delete(plural, one, 1 if quickly else None)
@@ -248,29 +215,27 @@ class Namespace:
         await poll_until(is_gone, Deadline.after(CLOCK, DELETE_TIMEOUT_S), poll_s=POLL_S)
         return [f"{plural}/{name}" for name in found]
 
-    async def _describe_foreign_objects(self) -> list[str]:
-        """Describe any unrelated objects that would be deleted with the namespace. Only common kinds are checked."""
-        found = []
-        for plural in dict.fromkeys(("pods", "secrets", CLAIMS, *MANAGED_KINDS, *GROUPS)):
-            found += [f"{plural}/{name}" for name in await self.api.list(plural) if name not in SYSTEM_CONFIG_MAPS]
-        return [f"namespace {self.plan.place.namespace}, because it also contains {', '.join(found)}"] if found else []
+    async def _release_namespace(self) -> tuple[list[str], list[str]]:
+        """Give up the emptied namespace. Delete it if Drillyard created it and it certainly holds nothing else."""
 
-    async def _remove_namespace(self) -> list[str]:
         async def is_gone() -> bool | None:
-            return await self.fetch_namespace() is None or None
+            return await self.fetch_owner_record() is None or None
 
-        if (namespace := await self.fetch_namespace()) is not None:
-            await self.api.delete("namespaces", namespace)
-        is_clean = await poll_until(is_gone, Deadline.after(CLOCK, DELETE_TIMEOUT_S), poll_s=POLL_S)
-        return [] if is_clean else [f"namespace {self.plan.place.namespace}"]
+        title = f"namespace {self.plan.place.namespace}"
+        if (record := await self.fetch_owner_record()) is None:
+            return [], []
+        if not self.plan.owns_namespace:
+            await self.api.delete("configmaps", record)
+            return [], [f"{title}, because Drillyard did not create it"]
+        if reason := await ownership.reason_to_keep_namespace(self.api, self.plan):
+            await self.api.annotate("namespaces", record, {OWNER: RELEASED})
+            return [], [f"{title}, because {reason}"]
+        await self.api.delete("namespaces", record)
+        return [] if await poll_until(is_gone, Deadline.after(CLOCK, DELETE_TIMEOUT_S), poll_s=POLL_S) else [title], []
 
 
 def _uids(objects: dict[str, Object]) -> set[str]:
     return {one["metadata"]["uid"] for one in objects.values()}
-
-
-def _owner_of(namespace: Object) -> object:
-    return namespace["metadata"].get("annotations", {}).get(OWNER)
 
 
 def _server_kind(plan: KubernetesPlan, role: Role) -> str:

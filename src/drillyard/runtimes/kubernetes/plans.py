@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
-import re
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -13,35 +11,35 @@ import msgspec
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from drillyard.errors import Misuse, NoSuchDeployment
-from drillyard.inputs.limits import BadInput, short_repr
-from drillyard.inputs.quantities import parse_bytes
+from drillyard.errors import NoSuchDeployment
 from drillyard.model.topology import Role, Topology
 from drillyard.runtimes.attached.plans import KnownMember, build_topology
-from drillyard.runtimes.contract import ContainerImages
 from drillyard.runtimes.kubernetes import manifests
-from drillyard.runtimes.kubernetes.manifests import PodSettings
+from drillyard.runtimes.kubernetes.pod_settings import PodSettings
+from drillyard.runtimes.kubernetes.pod_settings import resolve_settings as resolve_settings
 from drillyard.runtimes.plan_files import decode_topology, encode_topology, read_plan, write_private
 from drillyard.runtimes.registry import KUBERNETES
 from drillyard.system.locks import hold_lock
 
 FORMAT = 1
-NAME = re.compile(r"[a-z0-9]([a-z0-9.-]{0,61}[a-z0-9])?")  # a valid Kubernetes object name
+# The values for a plan that predates these settings. Its volumes hold files that only the image's user can write.
+_EARLIER_SETTINGS = {"user": 0, "cpu_request": {role.value: 0 for role in Role}}
 
 
 class KubeLocation(Struct, frozen=True):
-    kubeconfig: str
+    kubeconfig: str  # a list of paths in the format of KUBECONFIG
     context: str
     namespace: str
 
 
 class Adoption(Struct, frozen=True):
-    """An adopted cluster that TiDB Operator manages. `members` is keyed by pod name."""
+    """A cluster that TiDB Operator or kubectl manages. `members` is keyed by pod name."""
 
     labels: dict[str, str]
     members: dict[str, KnownMember] = field(default_factory=dict)
     may_write: bool = False
     may_act: bool = False
+    tls_paths: tuple[str, str, str] | None = None  # CA, certificate, private key
 
 
 class KubernetesPlan(Struct, frozen=True):
@@ -52,8 +50,9 @@ class KubernetesPlan(Struct, frozen=True):
     asked: Topology | None = None
     settings: PodSettings = PodSettings()
     adoption: Adoption | None = None
-    owner: str = ""  # a random token, also stored in the namespace's owner annotation
+    owner: str = ""  # a random token, also stored in Kubernetes; see `ownership`
     holds_stores: bool = False  # keep the stores scaled to zero until PD serves timestamps
+    owns_namespace: bool = True  # False if the user provided the namespace
 
     @property
     def name(self) -> str:
@@ -79,7 +78,7 @@ class KubernetesPlan(Struct, frozen=True):
     def topology(self) -> Topology:
         if self.adoption is not None:
             return build_topology(self.adoption.members.values())
-        return manifests.pod_topology(self.name, self.requested_topology)
+        return manifests.pod_topology(self.place.namespace, self.requested_topology)
 
     @property
     def pods(self) -> dict[str, str]:
@@ -93,28 +92,6 @@ class KubernetesPlan(Struct, frozen=True):
         return self.adoption.labels if self.adoption is not None else manifests.labels_of(self.name)
 
 
-def resolve_settings(before: PodSettings, images: ContainerImages | None) -> PodSettings:
-    """Apply the environment variables and requested images to the settings. Raises Misuse for invalid values."""
-    asked = {Role.PD: images and images.pd, Role.TIKV: images and images.tikv}
-    storage_class = os.environ.get("STORAGE_CLASS") or before.storage_class
-    if storage_class and not NAME.fullmatch(storage_class):
-        raise Misuse(f"STORAGE_CLASS={short_repr(storage_class)} is not a valid name", "see `kubectl get storageclass`")
-    return replace(
-        before,
-        images={role: asked[role] or os.environ.get(f"{role.name}_IMAGE") or before.images[role] for role in Role},
-        memory={role: _size_from_env(f"{role.name}_MEMORY", before.memory[role]) for role in Role},
-        volume_bytes=_size_from_env("VOLUME_SIZE", before.volume_bytes) or before.volume_bytes,
-        storage_class=storage_class,
-    )
-
-
-def _size_from_env(variable: str, usual: int) -> int:
-    try:
-        return parse_bytes(os.environ[variable]) if os.environ.get(variable) else usual
-    except BadInput as error:
-        raise Misuse(f"{variable}: {error.problem}", error.fix) from None
-
-
 def load(directory: Path) -> KubernetesPlan | None:
     """Load the plan, or return None if there is none. Raises PlanUnreadable if it is corrupt."""
 
@@ -124,10 +101,11 @@ def load(directory: Path) -> KubernetesPlan | None:
                 directory,
                 msgspec.convert(content["place"], KubeLocation),
                 content["asked"] and decode_topology(content["asked"]),
-                msgspec.convert(content["settings"], PodSettings, str_keys=True),
+                msgspec.convert(_EARLIER_SETTINGS | content["settings"], PodSettings, str_keys=True),
                 msgspec.convert(content["adoption"], Adoption | None),
                 str(content["owner"]),
                 bool(content["holds_stores"]),
+                bool(content.get("owns_namespace", True)),
             )
         except msgspec.ValidationError as error:
             raise ValueError(error) from error

@@ -48,6 +48,10 @@ async def _read_log(
 
 async def tail(namespace: Namespace, member: str, lines: int, *, of_end: bool) -> LogTail:
     pod = await namespace.api.get("pods", namespace.plan.pods[member])
+    if pod is None and (namespace.plan.is_attached or await namespace.list_owned("statefulsets")):
+        # Any saved log is from an earlier run.
+        place = namespace.plan.place
+        return LogTail(f"kubectl --context {place.context} -n {place.namespace} get events", ())
     if pod is None:
         return LogTail(
             str(_saved_log_path(namespace, member)), logs.tail_lines(_saved_log_path(namespace, member), lines)

@@ -76,7 +76,9 @@ def build_member(planned: DeployedMember, pod: Object, now: float) -> DeployedMe
             return replace(
                 member, running=False, exit=end, restarts=0, started_at=_parse_time((ended or {}).get("startedAt"))
             )
-    if "deletionTimestamp" in pod["metadata"] and (hold is not None or "running" not in state):
+    # A pod that still runs well after its grace period is stuck, for example on a lost node.
+    deadline = _parse_time(pod["metadata"].get("deletionTimestamp"))
+    if deadline is not None and (hold is not None or "running" not in state or now < deadline + STUCK_S):
         return mark_starting(planned, "its pod is being replaced", now)
     if "running" in state:
         return replace(member, paused=pod["metadata"].get("annotations", {}).get(PAUSE_ANNOTATION) == run)
@@ -97,7 +99,18 @@ def created_at(pod: Object) -> float:
     return _parse_time(pod["metadata"]["creationTimestamp"]) or 0.0
 
 
-def is_recurring(event: Object, now: float) -> bool:
+def rejected_pod(event: Object, stateful_set: Object, now: float) -> str:
+    """Return the pod that a StatefulSet's FailedCreate event is about, or "" if the event may be out of date."""
+    has_tried = stateful_set.get("status", {}).get("observedGeneration") == stateful_set["metadata"]["generation"]
+    found = re.search(rf"\b{stateful_set['metadata']['name']}-\d+", event["message"])
+    return found[0] if found and has_tried and _is_recurring(event, now) else ""
+
+
+def rejection_reason(event: Object) -> str:
+    return re.sub(r"^.*(?:failed error|is forbidden): ", "", event["message"])
+
+
+def _is_recurring(event: Object, now: float) -> bool:
     """True if a Kubernetes event has been recurring for a while and is still recent."""
     first, last = (_parse_time(event.get(name)) or 0.0 for name in ("firstTimestamp", "lastTimestamp"))
     # Retries back off exponentially, so an older event may go longer without recurring and still count as recent.

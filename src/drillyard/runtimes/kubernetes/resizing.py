@@ -13,7 +13,8 @@ from drillyard.model import resize
 from drillyard.model.topology import Role, Topology
 from drillyard.runtimes.kubernetes import manifests
 from drillyard.runtimes.kubernetes.api import KubernetesRefused
-from drillyard.runtimes.kubernetes.namespace import CLAIMS, DELETE_TIMEOUT_S, POLL_S, Namespace
+from drillyard.runtimes.kubernetes.namespace import DELETE_TIMEOUT_S, POLL_S, Namespace
+from drillyard.runtimes.kubernetes.ownership import CLAIMS
 from drillyard.system.locks import command_lock
 from drillyard.system.waiting import CLOCK, Deadline, poll_until, run_shielded
 
@@ -46,7 +47,7 @@ class PodResizer:
                 raise WrongState(f"{plan.name} was taken down during the operation", "see `drillyard status`")
             asked = resize.add_members(plan.requested_topology, role, wanted)
             if role is Role.PD and asked != plan.requested_topology:
-                joining = resize.with_join_flags(manifests.pod_topology(plan.name, asked), plan.topology)
+                joining = resize.with_join_flags(manifests.pod_topology(plan.place.namespace, asked), plan.topology)
                 asked = resize.with_kept_memberships(asked, joining)
             for pod in set(manifests.pod_names(asked).values()) - set(plan.pods.values()):
                 await _delete_volume_claim(namespace, pod)  # an interrupted removal may have left a claim behind

@@ -1,4 +1,4 @@
-"""Runtime that runs members as pods, in a dedicated namespace for each cluster.
+"""Runtime that runs members as pods, with one cluster in each namespace.
 
 The user must name a context explicitly, and kubectl's current context is never used. Member state is always queried
 from Kubernetes. Stores start once PD serves timestamps. Creating or deleting objects runs to completion even if the
@@ -36,18 +36,20 @@ from drillyard.runtimes import plan_files
 from drillyard.runtimes.cluster_ids import read_cluster_id
 from drillyard.runtimes.contract import AttachRequest, MemberRoute, Notify, UpRequest
 from drillyard.runtimes.home import Home, remove_data
-from drillyard.runtimes.kubernetes import adopted, manifests, plans, pod_logs, records
-from drillyard.runtimes.kubernetes.api import KubernetesApi, KubernetesRefused, find_kubeconfig
+from drillyard.runtimes.kubernetes import adopted, kubeconfig, manifests, ownership, plans, pod_logs, records
+from drillyard.runtimes.kubernetes.api import KubernetesApi, KubernetesRefused
 from drillyard.runtimes.kubernetes.forwarding import forward_ports
 from drillyard.runtimes.kubernetes.members import PodControl
-from drillyard.runtimes.kubernetes.namespace import CLAIMS, Namespace
+from drillyard.runtimes.kubernetes.namespace import Namespace
+from drillyard.runtimes.kubernetes.ownership import CLAIMS
 from drillyard.runtimes.kubernetes.plans import KubeLocation, KubernetesPlan
+from drillyard.runtimes.kubernetes.pod_settings import PodSettings, resolve_settings
 from drillyard.runtimes.kubernetes.resizing import PodResizer
 from drillyard.runtimes.registry import KUBERNETES
 from drillyard.system.locks import command_lock
 from drillyard.system.waiting import CLOCK, run_shielded
 
-CONTEXT = "DRILLYARD_CONTEXT"
+CONTEXT, NAMESPACE = "DRILLYARD_CONTEXT", "DRILLYARD_NAMESPACE"
 WATCH_RETRY_S = 1.0
 
 
@@ -96,19 +98,23 @@ class KubernetesRuntime:
                 "the Kubernetes runtime does not support server executables or --port",
                 "remove those options, and select the servers with `--pd-image` and `--tikv-image`",
             )
-        if before is not None and request.context not in (None, before.place.context):
-            fix = f"use another name, or remove the cluster and its data first ({removal_command(name)})"
-            raise PlanDiffers(f"cluster {name!r} already exists in context {before.place.context!r}", fix)
+        if request.relays:
+            raise Misuse("the Kubernetes runtime does not support --relays", "use --runtime local for network faults")
+        if before is not None:
+            _check_same_location(before, request)
         usual = before.requested_topology if before else Topology.of(profile=KUBERNETES.profile)
         asked = request.topology or usual
         asked = with_kept_memberships(asked, usual) if has_same_members(asked, usual) else asked
         manifests.pod_topology(name, asked)  # rejects settings that pods do not support
-        settings = plans.resolve_settings(before.settings if before else manifests.PodSettings(), request.images)
+        settings = resolve_settings(before.settings if before else PodSettings(), request.images)
         if before is None:
-            place = _resolve_location(request.context, manifests.namespace_of(name))
-            plan = KubernetesPlan(self.home.directory(name), place, asked, settings, owner=secrets.token_hex(8))
-            await self._namespace_for(plan).check_permissions()
-            await self._namespace_for(plan).fetch_namespace()
+            existing = os.environ.get(NAMESPACE) or None if request.namespace is None else request.namespace
+            namespace = manifests.namespace_of(name) if existing is None else manifests.check_namespace(existing)
+            place, owner = _resolve_location(request.context, namespace), secrets.token_hex(8)
+            plan = KubernetesPlan(
+                self.home.directory(name), place, asked, settings, owner=owner, owns_namespace=existing is None
+            )
+            await self._namespace_for(plan).check_available()
         else:
             plan = structs.replace(before, asked=asked, settings=settings)
             if plan != before:
@@ -130,7 +136,7 @@ class KubernetesRuntime:
             namespace = self._managed_namespace(plan.name)
             await namespace.check_permissions()
             notify(f"namespace {plan.place.namespace} in context {plan.place.context}")
-            if await namespace.fetch_namespace() is not None:
+            if await ownership.is_claimed(namespace.api, namespace.plan):
                 await run_shielded(namespace.remove(with_data=False))  # clear any stopped or stuck pods
             await run_shielded(namespace.apply(lambda now: structs.replace(now, holds_stores=True), is_start=True))
         return await self.deployment(plan.name)
@@ -139,15 +145,25 @@ class KubernetesRuntime:
         if (namespace := self._managed_namespace(name)).plan.holds_stores:
             await namespace.apply(lambda now: structs.replace(now, holds_stores=False))
 
-    async def adopt_pods(self, cluster: str, name: str, context: str | None, namespace: str) -> None:
+    async def adopt_pods(
+        self,
+        cluster: str,
+        name: str,
+        context: str | None,
+        namespace: str | None,
+        tls_paths: tuple[str, str, str] | None,
+    ) -> None:
         if name in self.home.cluster_names():
             raise Misuse(f"cluster {name!r} already exists", "choose another name")
-        if not plans.NAME.fullmatch(namespace):
-            raise Misuse(f"{namespace!r:.70} is not a valid namespace name", "see `kubectl get namespaces`")
-        place = _resolve_location(context, namespace)
-        plan = KubernetesPlan(
-            self.home.directory(name), place, adoption=await adopted.find(KubernetesApi(place), cluster)
-        )
+        place = _resolve_location(context, "default" if namespace is None else manifests.check_namespace(namespace))
+        candidates = [place.namespace]
+        if namespace is None:
+            preferred = kubeconfig.load_context(place.kubeconfig, place.context).namespace or "default"
+            candidates = [manifests.check_namespace(preferred), "default", manifests.namespace_of(cluster)]
+        api = KubernetesApi(place)
+        api, adoption = await adopted.find(map(api.in_namespace, dict.fromkeys(candidates)), cluster, tls_paths)
+        plan = KubernetesPlan(self.home.directory(name), api.place, adoption=adoption)
+        self._namespaces[name, api.place] = Namespace(api, plan)  # avoids a second login
         _ = plan.topology  # validates the members
         with self.home.planning_lock():
             plans.save(plan)
@@ -257,7 +273,10 @@ class KubernetesRuntime:
         try:
             namespace = self._load_namespace(name)
         except PlanUnreadable as damaged:
-            fix = f"delete namespace {manifests.namespace_of(name)} with kubectl, then the directory {directory}"
+            fix = (
+                f"use kubectl to delete the objects labelled {manifests.INSTANCE}={manifests.namespace_of(name)}, "
+                f"then delete the directory {directory}"
+            )
             raise RuntimeRefusal(f"{damaged.problem}, so the cluster's Kubernetes context is unknown", fix) from damaged
         if namespace.plan.is_attached:
             if delete_data:
@@ -269,10 +288,7 @@ class KubernetesRuntime:
 
     async def _take_down(self, namespace: Namespace, *, delete_data: bool) -> StopReport:
         plan = namespace.plan
-        try:
-            is_there = await namespace.fetch_namespace() is not None
-        except PlanDiffers:  # the namespace was deleted, and another owner has reused its name
-            is_there = False
+        is_there = await ownership.is_claimed(namespace.api, plan)
         deployment = await namespace.deployment() if is_there else None
         members = deployment.members if deployment else ()
         for member in members:
@@ -281,6 +297,8 @@ class KubernetesRuntime:
         if is_there and not delete_data:
             await pod_logs.save_logs(namespace)
         left, kept = await namespace.remove(with_data=delete_data) if is_there else ([], [])
+        if not is_there and not plan.owns_namespace:
+            kept = [f"everything in namespace {plan.place.namespace}, because this cluster has no owner record there"]
         stopped = tuple(one.name for one in members if one.running)
         pods = tuple(one.container.name for one in members if one.container)
         report = StopReport(plan.name, stopped, (), left_objects=tuple(left), checked_containers=pods)
@@ -288,6 +306,14 @@ class KubernetesRuntime:
         return replace(report, kept=(*report.kept, *kept))
 
 
+def _check_same_location(before: KubernetesPlan, request: UpRequest) -> None:
+    place = before.place
+    if request.context not in (None, place.context) or request.namespace not in (None, place.namespace):
+        raise PlanDiffers(
+            f"cluster {before.name!r} already exists in context {place.context!r}, namespace {place.namespace}",
+            f"use another name, or remove the cluster and its data first ({removal_command(before.name)})",
+        )
+
+
 def _resolve_location(context: str | None, namespace: str) -> KubeLocation:
-    named = context or os.environ.get(CONTEXT, "")
-    return KubeLocation(find_kubeconfig(named), named, namespace)
+    return KubeLocation(kubeconfig.search_path(), context or os.environ.get(CONTEXT, ""), namespace)
