@@ -11,7 +11,7 @@ from enum import StrEnum
 from drillyard.drills import catalogue
 from drillyard.drills.grading.diagnosis import CLUSTER, is_correct_answer
 from drillyard.drills.spec.drill import OperatorScript
-from drillyard.health.findings.finding import Finding
+from drillyard.health.findings.finding import ClusterFinding
 from drillyard.health.findings.rules import find_all
 from drillyard.model.drill_expectations import TrueCause
 from tools.diagnosis_accuracy.surveys import SurveyedTrial
@@ -73,14 +73,14 @@ def judge(trial: SurveyedTrial, view: str) -> Verdict:
     )
 
 
-def _is_named(true: TrueCause, findings: list[Finding]) -> bool:
+def _is_named(true: TrueCause, findings: list[ClusterFinding]) -> bool:
     if "false-alarm" in true.causes:
         return not findings
     matching = [finding for finding in findings if is_correct_answer(finding.cause, CLUSTER, [true])]
     return bool(matching) and set(true.subjects) <= {subject for finding in matching for subject in finding.subjects}
 
 
-def _is_true(finding: Finding, trial: SurveyedTrial) -> bool:
+def _is_true(finding: ClusterFinding, trial: SurveyedTrial) -> bool:
     down = {member.name for member in trial.during["own"].members if not member.is_active or member.host.is_loading}
     if finding.cause in SYMPTOMS_OF_DOWN_MEMBERS and finding.subjects and down >= set(finding.subjects):
         return True
@@ -91,7 +91,7 @@ def _is_true(finding: Finding, trial: SurveyedTrial) -> bool:
     )
 
 
-def _find_traps(trial: SurveyedTrial, findings: list[Finding], names: Mapping[str, str]) -> set[tuple[str, str]]:
+def _find_traps(trial: SurveyedTrial, findings: list[ClusterFinding], names: Mapping[str, str]) -> set[tuple[str, str]]:
     """Return the suggested steps that are part of a trap, and of no solution."""
     drill = catalogue.load(trial.drill, trial.seed)
     suggested = {(action, names.get(target, target)) for one in findings for action, target in _parse_steps(one.fix)}

@@ -18,8 +18,7 @@ from drillyard.api.context import NotReady, cluster
 from drillyard.api.options import ClusterOptions
 from drillyard.api.yard import Yard
 from drillyard.errors import DrillyardError, EvidenceLost, Misuse, NotServed, RuntimeRefusal
-from drillyard.health.findings.finding import Finding as ClusterFinding  # `drillyard.Finding` is an incident's symptom
-from drillyard.health.findings.finding import Severity
+from drillyard.health.findings.finding import ClusterFinding, Severity
 from drillyard.health.report import (
     Diagnosis,
     DownReport,

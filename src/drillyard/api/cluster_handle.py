@@ -18,7 +18,7 @@ from drillyard.api.action_methods import ActionMethods
 from drillyard.errors import Misuse, RuntimeRefusal
 from drillyard.health.causes.cause import Cause
 from drillyard.health.finding_report import as_concerns
-from drillyard.health.findings.finding import Finding as ClusterFinding
+from drillyard.health.findings.finding import ClusterFinding
 from drillyard.health.report import Diagnosis, DownReport, MemberRow, Report, ResetReport
 from drillyard.inputs.quantities import Duration, parse_timeout, parse_whole_seconds
 from drillyard.model.deployment import Operation

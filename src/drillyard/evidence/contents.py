@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from drillyard.health.causes.cause import Cause
-from drillyard.health.findings.finding import Finding
+from drillyard.health.findings.finding import ClusterFinding
 from drillyard.health.report import ClusterStatus, Problem, Report, TimelineEntry
 from drillyard.model.deployment import Deployment
 from drillyard.model.observation import Reading
@@ -29,7 +29,7 @@ class BundleSubject:
     report: Report | None = None
     timeline: tuple[TimelineEntry, ...] = ()
     trouble: Problem | None = None
-    findings: tuple[Finding, ...] | None = None  # None if they were not collected
+    findings: tuple[ClusterFinding, ...] | None = None  # None if they were not collected
 
     @property
     def problem(self) -> Problem | None:

@@ -7,12 +7,12 @@ from dataclasses import asdict, replace
 from typing import Any
 
 from drillyard.health.causes.cause import Cause
-from drillyard.health.findings.finding import Finding
+from drillyard.health.findings.finding import ClusterFinding
 from drillyard.health.report import Problem, Report
 from drillyard.model.plurals import format_count
 
 
-def finding_record(finding: Finding) -> dict[str, Any]:
+def finding_record(finding: ClusterFinding) -> dict[str, Any]:
     """Return the JSON representation of a finding."""
     return asdict(finding) | {"severity": finding.severity.value, "subjects": list(finding.subjects)}
 
@@ -22,12 +22,14 @@ def cause_name(problem: Problem | None) -> str:
     return problem.cause.name if problem is not None and problem.cause is not None else ""
 
 
-def as_concerns(findings: Sequence[Finding], problem: Problem | None) -> tuple[Cause, ...]:
+def as_concerns(findings: Sequence[ClusterFinding], problem: Problem | None) -> tuple[Cause, ...]:
     """Return the findings other than the failed health check's cause."""
     return tuple(finding.as_cause() for finding in findings if finding.cause != cause_name(problem))
 
 
-def split_findings(findings: Sequence[Finding], problem: Problem | None) -> tuple[Finding | None, tuple[Finding, ...]]:
+def split_findings(
+    findings: Sequence[ClusterFinding], problem: Problem | None
+) -> tuple[ClusterFinding | None, tuple[ClusterFinding, ...]]:
     """Return the finding that explains the failed health check, if there is one, and the other findings."""
     if problem is None or not findings:
         return None, tuple(findings)
@@ -35,7 +37,7 @@ def split_findings(findings: Sequence[Finding], problem: Problem | None) -> tupl
     return main, tuple(finding for finding in findings if finding is not main)
 
 
-def restate_problem(problem: Problem, main: Finding | None, cluster_name: str) -> Problem:
+def restate_problem(problem: Problem, main: ClusterFinding | None, cluster_name: str) -> Problem:
     """Replace a problem's cause and advice with those of the finding that explains it."""
     if main is None or problem.is_down:
         return problem
@@ -44,7 +46,7 @@ def restate_problem(problem: Problem, main: Finding | None, cluster_name: str) -
     return replace(problem, text=text, cause=main.as_cause(), next_command="")
 
 
-def evidence_details(finding: Finding | None) -> list[tuple[str, str]]:
+def evidence_details(finding: ClusterFinding | None) -> list[tuple[str, str]]:
     """Return the labelled threshold and evidence command, where the finding has them."""
     if finding is None:
         return []
@@ -52,7 +54,7 @@ def evidence_details(finding: Finding | None) -> list[tuple[str, str]]:
     return [(label, text) for label, text in (("threshold", finding.threshold), ("confirm", command)) if text]
 
 
-def finding_details(finding: Finding) -> list[tuple[str, str]]:
+def finding_details(finding: ClusterFinding) -> list[tuple[str, str]]:
     """Return the labelled lines to show below a finding's measurement."""
     return [("data", finding.data), ("fix", finding.fix), *evidence_details(finding)]
 
@@ -61,7 +63,7 @@ def describe_finding_count(count: int) -> str:
     return f"there {'is' if count == 1 else 'are'} {format_count(count, 'finding')}"
 
 
-def summarise(report: Report, findings: Sequence[Finding]) -> str:
+def summarise(report: Report, findings: Sequence[ClusterFinding]) -> str:
     """Describe a cluster in one sentence. A cluster with findings is never called healthy."""
     name, problem = report.deployment, report.trouble
     if problem is not None:

@@ -22,7 +22,7 @@ from drillyard.health.checks import (
     describe_if_inactive,
     describe_not_running,
 )
-from drillyard.health.findings.finding import Finding
+from drillyard.health.findings.finding import ClusterFinding
 from drillyard.health.survivability import Survivability, compute_survivability
 from drillyard.model.deployment import ContainerNetwork, Deployment, TiFlashStore
 from drillyard.model.deployment import format_name_option as format_name_option
@@ -253,7 +253,7 @@ class Diagnosis:
     report: Report
     evidence: str
     is_saved: bool = True
-    findings: tuple[Finding, ...] = ()
+    findings: tuple[ClusterFinding, ...] = ()
 
     @property
     def page(self) -> Path | None:

@@ -9,7 +9,7 @@ from dataclasses import replace
 from drillyard.access import ClusterAccess
 from drillyard.clients.calls import CallFailed
 from drillyard.health.causes.addresses import diagnose_addresses
-from drillyard.health.findings.finding import Finding, Severity
+from drillyard.health.findings.finding import ClusterFinding, Severity
 from drillyard.model.deployment import Deployment, TidbPresence
 from drillyard.operations.status import DeploymentStatus, runtime_status
 from drillyard.runtimes.contract import AttachRequest
@@ -43,10 +43,12 @@ async def _has_keys(cluster: ClusterAccess, prefix: str) -> bool:
     return False
 
 
-def _address_findings(deployment: Deployment) -> tuple[Finding, ...]:
+def _address_findings(deployment: Deployment) -> tuple[ClusterFinding, ...]:
     if (cause := diagnose_addresses(deployment.members)) is None:
         return ()
     threshold, evidence = "every advertised address accepts connections", "pd-ctl health; pd-ctl store"
     return (
-        Finding(cause.name, Severity.CRITICAL, cause.members, cause.text, threshold, evidence, cause.fix, cause.data),
+        ClusterFinding(
+            cause.name, Severity.CRITICAL, cause.members, cause.text, threshold, evidence, cause.fix, cause.data
+        ),
     )

@@ -8,9 +8,9 @@ from drillyard.access import ClusterAccess
 from drillyard.health.causes.exit_diagnosis import find_rejected_store_id
 from drillyard.health.causes.progress import is_loading_regions
 from drillyard.health.exits import ExitedMember
-from drillyard.health.findings.finding import Finding
+from drillyard.health.findings.finding import ClusterFinding
 from drillyard.health.findings.rules import find_all
-from drillyard.health.findings.survey import HostFacts, Survey, SurveyedMember
+from drillyard.health.findings.survey import Survey, SurveyedHost, SurveyedMember
 from drillyard.health.report import Problem
 from drillyard.model.deployment import TidbPresence, format_name_option
 from drillyard.model.member import DeployedMember
@@ -24,7 +24,7 @@ from drillyard.runtimes.trial_lock import is_in_trial
 NOT_SURVEYED = ("foreign-cluster", "addresses-unreachable")
 
 
-async def collect_findings(cluster: ClusterAccess, problem: Problem | None) -> tuple[Finding, ...]:
+async def collect_findings(cluster: ClusterAccess, problem: Problem | None) -> tuple[ClusterFinding, ...]:
     """Return the findings, most important first. `problem` is the result of the latest health checks.
 
     The result is empty during a trial.
@@ -44,7 +44,7 @@ async def survey_cluster(cluster: ClusterAccess, problem: Problem | None) -> Sur
 
     async def describe(member: DeployedMember) -> SurveyedMember:
         url = f"{scheme}://{member.status_address or member.address}"
-        host = await _inspect_host(cluster, member) if problem and not member.is_attached else HostFacts()
+        host = await _inspect_host(cluster, member) if problem and not member.is_attached else SurveyedHost()
         return SurveyedMember(
             member.name, member.role, member.address, url, member.running and not member.paused, host=host
         )
@@ -63,17 +63,17 @@ async def survey_cluster(cluster: ClusterAccess, problem: Problem | None) -> Sur
     return await take_survey(DirectSource(cluster), known)
 
 
-async def _inspect_host(cluster: ClusterAccess, member: DeployedMember) -> HostFacts:
+async def _inspect_host(cluster: ClusterAccess, member: DeployedMember) -> SurveyedHost:
     if not member.running and member.name in hosts_down(cluster):
-        return HostFacts(is_down=True)
+        return SurveyedHost(is_down=True)
     if member.role is Role.PD or not member.files or member.paused:
-        return HostFacts()
+        return SurveyedHost()
     lines = (await fetch_log_tails(cluster, member, 0.0)).lines
     if member.running or member.exit is None:
-        return HostFacts(is_loading=member.running and is_loading_regions(lines, cluster.clock.now()))
+        return SurveyedHost(is_loading=member.running and is_loading_regions(lines, cluster.clock.now()))
     deployment = cluster.deployment
     others = (path for path in list_data_dirs(deployment, member.name) if path != member.data_dir)
-    return HostFacts(
+    return SurveyedHost(
         rejected_store_id=find_rejected_store_id(ExitedMember(member, lines)),
         other_data_dirs=tuple(str(path.relative_to(deployment.directory)) for path in others if any(path.iterdir())),
     )

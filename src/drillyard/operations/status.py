@@ -15,7 +15,7 @@ from pathlib import Path
 
 from drillyard.access import ClusterAccess, OperationContext
 from drillyard.errors import NotSupported, PlanUnreadable, RuntimeRefusal
-from drillyard.health.findings.finding import Finding
+from drillyard.health.findings.finding import ClusterFinding
 from drillyard.health.log_lines import parse_log_time
 from drillyard.health.report import MemberRow, member_rows
 from drillyard.health.survivability import Survivability, compute_survivability
@@ -43,7 +43,7 @@ class DeploymentStatus:
     tiflash: tuple[TiFlashStore, ...] = ()
     tidb: TidbPresence = TidbPresence.ABSENT
     used_by: tuple[str, ...] = ()  # other users of the cluster, such as "TiDB"; only `attach` looks for them
-    findings: tuple[Finding, ...] = ()  # problems that `attach` found
+    findings: tuple[ClusterFinding, ...] = ()  # problems that `attach` found
 
     @property
     def running(self) -> int:

@@ -27,7 +27,7 @@ from drillyard.health.causes import exit_diagnosis
 from drillyard.health.causes.exit_rules import TIMESTAMP_RACE
 from drillyard.health.checks import CheckStatus, HealthCheck
 from drillyard.health.exits import ExitedMember
-from drillyard.health.findings.finding import Finding
+from drillyard.health.findings.finding import ClusterFinding
 from drillyard.health.report import (
     ClusterStatus,
     Diagnosis,
@@ -87,7 +87,7 @@ async def diagnose(cluster: ClusterAccess) -> Diagnosis:
     began = cluster.clock.now()
     await cluster.refresh()
     report, status = await _check_once(cluster, began)
-    findings: tuple[Finding, ...] | None = None
+    findings: tuple[ClusterFinding, ...] | None = None
     try:
         findings = await collect_findings(cluster, report.trouble)
     except DrillyardError:

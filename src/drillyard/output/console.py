@@ -22,7 +22,7 @@ from drillyard.health.finding_report import (
     split_findings,
     summarise,
 )
-from drillyard.health.findings.finding import Finding
+from drillyard.health.findings.finding import ClusterFinding
 from drillyard.health.report import (
     ClusterStatus,
     Diagnosis,
@@ -192,11 +192,11 @@ def print_stderr(text: str) -> None:
     print(text, file=sys.stderr, flush=True)
 
 
-def format_finding(finding: Finding) -> str:
+def format_finding(finding: ClusterFinding) -> str:
     return with_program_name(f"{finding.severity}: {finding.cause}: {finding.measured}")
 
 
-def show_verdict(report: Report, findings: Sequence[Finding]) -> None:
+def show_verdict(report: Report, findings: Sequence[ClusterFinding]) -> None:
     """Print the findings and the overall result. The finding that explains a failed check is part of the error."""
     main, others = split_findings(findings, report.trouble)
     for finding in others:
@@ -209,7 +209,7 @@ def show_verdict(report: Report, findings: Sequence[Finding]) -> None:
         show_problem(restate_problem(report.trouble, main, report.deployment), evidence_details(main))
 
 
-def show_ready(report: Report, findings: Sequence[Finding] = ()) -> None:
+def show_ready(report: Report, findings: Sequence[ClusterFinding] = ()) -> None:
     """Print one line with the server versions and PD endpoints of a cluster that passes its health checks."""
     where = ",".join(report.pd_endpoints)
     count = len(report.gates)

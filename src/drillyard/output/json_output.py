@@ -11,7 +11,7 @@ from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
 from drillyard.health.finding_report import as_concerns, finding_record, summarise
-from drillyard.health.findings.finding import Finding
+from drillyard.health.findings.finding import ClusterFinding
 from drillyard.health.report import (
     Diagnosis,
     DownReport,
@@ -69,13 +69,13 @@ def tiflash_to_json(stores: Sequence[TiFlashStore]) -> dict[str, Any]:
     return {"tiflash": [asdict(store) for store in stores]} if stores else {}
 
 
-def verification_to_json(report: Report, findings: Sequence[Finding]) -> dict[str, Any]:
+def verification_to_json(report: Report, findings: Sequence[ClusterFinding]) -> dict[str, Any]:
     concerns = [cause_record(cause) for cause in as_concerns(findings, report.trouble)]
     parts = {"report": report_to_json(report), "findings": [finding_record(finding) for finding in findings]}
     return parts | ({"concerns": concerns} if concerns else {})
 
 
-def findings_summary_to_json(report: Report, findings: Sequence[Finding]) -> dict[str, Any]:
+def findings_summary_to_json(report: Report, findings: Sequence[ClusterFinding]) -> dict[str, Any]:
     """Return the result of the MCP tool `findings`. It omits the members, which are many on a large cluster."""
     return {
         "summary": summarise(report, findings),

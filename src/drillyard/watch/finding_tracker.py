@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from drillyard.health.findings.finding import Finding, Severity
+from drillyard.health.findings.finding import ClusterFinding, Severity
 from drillyard.health.incidents import IncidentChange
 from drillyard.health.report import Problem
 
@@ -20,7 +20,7 @@ CLEAR_AFTER = 3
 class TrackedFinding:
     """A finding about one subject ("" for the whole cluster), with the times when it was first and last seen."""
 
-    finding: Finding
+    finding: ClusterFinding
     subject: str
     first: float
     last: float
@@ -55,9 +55,9 @@ class FindingsUpdate:
     problem: Problem | None = None
 
     @property
-    def findings(self) -> tuple[Finding, ...]:
+    def findings(self) -> tuple[ClusterFinding, ...]:
         """The latest survey's findings, followed by earlier ones that have neither cleared nor been superseded."""
-        shown: dict[Finding, None] = {}
+        shown: dict[ClusterFinding, None] = {}
         covered: set[tuple[str, str]] = set()
         for tracked in self.open:
             finding = tracked.finding
@@ -69,7 +69,12 @@ class FindingsUpdate:
 
 
 def track_findings(
-    before: FindingsUpdate, at: float, findings: Sequence[Finding], problem: Problem | None, *, has_pd_leader: bool
+    before: FindingsUpdate,
+    at: float,
+    findings: Sequence[ClusterFinding],
+    problem: Problem | None,
+    *,
+    has_pd_leader: bool,
 ) -> FindingsUpdate:
     """Apply the result of a survey.
 

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from drillyard.drills.trial.public_view import PublicTrialStatus
     from drillyard.faults.ledger import FaultEntry
     from drillyard.health.causes.cause import Cause
-    from drillyard.health.findings.finding import Finding
+    from drillyard.health.findings.finding import ClusterFinding
     from drillyard.health.incidents import Incident
     from drillyard.health.outage import ServiceGap
     from drillyard.health.report import MemberRow, Problem, TimelineEntry
@@ -93,7 +93,7 @@ class DashboardData:
     trial: PublicTrialStatus | None = None
     may_answer: bool = False  # True if the trial has a human operator
     causes: dict[str, str] = field(default_factory=dict)  # the drill's own causes, for a human operator
-    findings: tuple[Finding, ...] | None = ()  # None until they have been collected
+    findings: tuple[ClusterFinding, ...] | None = ()  # None until they have been collected
     surveyed_problem: Problem | None = None  # the failed health check when the findings were collected
 
 
@@ -130,14 +130,14 @@ def build_state(known: DashboardData) -> State:
 # ---- headline ----
 
 
-def _main_finding(known: DashboardData) -> Finding | None:
+def _main_finding(known: DashboardData) -> ClusterFinding | None:
     """Return the finding that explains the current problem, or None if the findings are older than the problem."""
     if known.trouble is None or (cause_name(known.trouble) or UNKNOWN) != cause_name(known.surveyed_problem):
         return None
     return split_findings(known.findings or (), known.surveyed_problem)[0]
 
 
-def _build_headline(known: DashboardData, picture: ClusterStatus, main: Finding | None) -> State:
+def _build_headline(known: DashboardData, picture: ClusterStatus, main: ClusterFinding | None) -> State:
     """Build the headline: the current problem with its impact and fix, or the last incident if there is no problem."""
     now = picture.observation.at
     active = [episode for episode in known.episodes if episode.incident.is_open]

@@ -14,10 +14,10 @@ from drillyard.health.findings.finding import Severity
 from drillyard.health.findings.metrics import MetricWindow, parse_metrics
 from drillyard.health.findings.rules import RULES, find_all
 from drillyard.health.findings.survey import (
-    HostFacts,
     RegionTraffic,
     StoreRecord,
     Survey,
+    SurveyedHost,
     SurveyedJob,
     SurveyedMember,
     SurveyedTransaction,
@@ -63,7 +63,7 @@ def trips(store=None, **times):
 
 
 def host(**facts):
-    return survey(member={"host": HostFacts(**facts)})
+    return survey(member={"host": SurveyedHost(**facts)})
 
 
 def failed(name, *members):

@@ -24,7 +24,7 @@ from drillyard.cli.help_topics import TOPOLOGY_FILE
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
-    from drillyard.health.findings.finding import Finding
+    from drillyard.health.findings.finding import ClusterFinding
     from drillyard.health.report import Report
     from drillyard.operations.status import LogLine
 
@@ -101,7 +101,7 @@ def verify(name: str, wait: bool, timeout: float, fail_on_warning: bool, as_json
     return run_with_recovery(command, execute)
 
 
-def _exit_status(report: Report, fatal_findings: Sequence[Finding]) -> tuple[int, dict[str, Any]]:
+def _exit_status(report: Report, fatal_findings: Sequence[ClusterFinding]) -> tuple[int, dict[str, Any]]:
     """Return the exit code, and the JSON field `error` if the command fails only because of findings."""
     from drillyard.cli import exit_codes
     from drillyard.health.finding_report import summarise

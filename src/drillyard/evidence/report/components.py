@@ -11,7 +11,7 @@ from drillyard.evidence.contents import BundleContents, BundleSubject
 from drillyard.evidence.report.log_highlights import HighlightedLog
 from drillyard.health.causes.cause import Cause
 from drillyard.health.finding_report import finding_details
-from drillyard.health.findings.finding import Finding, Severity
+from drillyard.health.findings.finding import ClusterFinding, Severity
 from drillyard.health.report import (
     EventKind,
     MemberRow,
@@ -66,7 +66,7 @@ def render_details(details: Iterable[tuple[str, str]]) -> list[Html]:
     return [part for detail in details for part in render_detail(*detail)]
 
 
-def render_finding(finding: Finding) -> Html:
+def render_finding(finding: ClusterFinding) -> Html:
     tone = "bad" if finding.severity is Severity.CRITICAL else "warn"
     severity = el("span", finding.severity.value, class_=f"mark {tone}")
     title = el("p", severity, " ", el("b", finding.cause), ": ", *render_inline_code(finding.measured))

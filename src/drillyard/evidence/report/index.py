@@ -32,7 +32,7 @@ from drillyard.evidence.report.log_highlights import TAIL_LINES, LogHighlight, h
 from drillyard.evidence.report.member import render_member_page
 from drillyard.evidence.report.pd import render_pd_section
 from drillyard.health.finding_report import evidence_details, restate_problem, split_findings, summarise
-from drillyard.health.findings.finding import Finding
+from drillyard.health.findings.finding import ClusterFinding
 from drillyard.health.report import Problem, ReportOutcome, format_server_versions, health_check_rows, member_rows
 from drillyard.html.markup import Html, code, el, key_value_table, link, page, section, table
 from drillyard.model.member import DeployedMember
@@ -103,7 +103,7 @@ def _render_subtitle(sheet: EvidencePageContext) -> Html:
     return el("p", *render_inline_code(text), class_="soft")
 
 
-def _render_headline(sheet: EvidencePageContext, main: Finding | None) -> Html:
+def _render_headline(sheet: EvidencePageContext, main: ClusterFinding | None) -> Html:
     problem, report = sheet.exhibits.subject.problem, sheet.exhibits.subject.report
     if problem is not None:
         problem = restate_problem(problem, main, sheet.exhibits.deployment.name)
@@ -128,7 +128,9 @@ def _render_headline(sheet: EvidencePageContext, main: Finding | None) -> Html:
     return el("header", el("h1", text), el("dl", *_render_causes(sheet, None), class_="steps"), class_="head warn")
 
 
-def _render_problem_details(sheet: EvidencePageContext, trouble: Problem, main: Finding | None) -> Iterator[Html]:
+def _render_problem_details(
+    sheet: EvidencePageContext, trouble: Problem, main: ClusterFinding | None
+) -> Iterator[Html]:
     """Yield the details shown below the headline, most useful first."""
     for unmet in trouble.lacks[1:]:
         yield from render_detail("also", unmet)

@@ -1,4 +1,4 @@
-"""`Finding`, the result of every diagnosis rule."""
+"""`ClusterFinding`, the result of every diagnosis rule."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ class Severity(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Finding:
+class ClusterFinding:
     """One thing that is wrong with a cluster.
 
     `cause` is a name from the catalogue of causes, and `subjects` are the members, jobs or services concerned.

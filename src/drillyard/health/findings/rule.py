@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
 from drillyard.health.causes.cause import NO_DATA_LOST, join_names
-from drillyard.health.findings.finding import Finding, Severity
+from drillyard.health.findings.finding import ClusterFinding, Severity
 from drillyard.health.findings.survey import Survey, SurveyedMember
 
 REDUCED_TOLERANCE = f"{NO_DATA_LOST}, but the cluster tolerates fewer failures"
@@ -20,7 +20,7 @@ UNRESPONSIVE = (
 
 @dataclass(frozen=True, slots=True)
 class Match:
-    """The parts of a `Finding` that depend on the cluster."""
+    """The parts of a `ClusterFinding` that depend on the cluster."""
 
     subjects: tuple[str, ...]
     measured: str
@@ -42,10 +42,10 @@ class Rule:
     explains: tuple[str, ...]
     data: str
 
-    def apply(self, survey: Survey) -> Iterator[Finding]:
+    def apply(self, survey: Survey) -> Iterator[ClusterFinding]:
         for match in self.detect(survey):
             severity = Severity.CRITICAL if match.is_critical else Severity.WARNING
-            yield Finding(
+            yield ClusterFinding(
                 self.cause,
                 severity,
                 match.subjects,

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from drillyard.health.causes.cause import UNKNOWN
 from drillyard.health.checks import HealthCheck
 from drillyard.health.findings import applications, differences, disks, hosts, network, overload, scheduling, space
-from drillyard.health.findings.finding import Finding, Severity
+from drillyard.health.findings.finding import ClusterFinding, Severity
 from drillyard.health.findings.rule import Rule
 from drillyard.health.findings.survey import Survey
 
@@ -22,10 +22,10 @@ _PD_CTL_BY_CHECK: dict[str, str] = {
     HealthCheck.REPLICATED: "region check miss-peer",
 }
 
-Symptoms = dict[Finding, tuple[str, ...]]  # finding -> the causes that it explains
+Symptoms = dict[ClusterFinding, tuple[str, ...]]  # finding -> the causes that it explains
 
 
-def find_all(survey: Survey) -> tuple[Finding, ...]:
+def find_all(survey: Survey) -> tuple[ClusterFinding, ...]:
     """Return the findings, critical ones first. If a health check has failed, at least one is critical."""
     symptoms = _without_symptoms({finding: rule.explains for rule in RULES for finding in rule.apply(survey)})
     of_checks = [
@@ -36,7 +36,7 @@ def find_all(survey: Survey) -> tuple[Finding, ...]:
             for other, explained in symptoms.items()
         )
     ]
-    unique: dict[tuple[str, object], Finding] = {}
+    unique: dict[tuple[str, object], ClusterFinding] = {}
     for finding in sorted((*of_checks, *symptoms), key=_is_critical, reverse=True):
         unique.setdefault((finding.cause, finding.subjects or finding.measured), finding)
     return tuple(unique.values())
@@ -57,23 +57,23 @@ def _without_symptoms(found: Symptoms) -> Symptoms:
     }
 
 
-def _is_critical(finding: Finding) -> bool:
+def _is_critical(finding: ClusterFinding) -> bool:
     return finding.severity is Severity.CRITICAL
 
 
-def _covers(cause: Finding, symptom: Finding) -> bool:
+def _covers(cause: ClusterFinding, symptom: ClusterFinding) -> bool:
     return not cause.subjects or set(cause.subjects) >= set(symptom.subjects)
 
 
-def _overlaps(cause: Finding, symptom: Finding) -> bool:
+def _overlaps(cause: ClusterFinding, symptom: ClusterFinding) -> bool:
     return _covers(cause, symptom) or not set(cause.subjects).isdisjoint(symptom.subjects)
 
 
-def _findings_of_checks(survey: Survey) -> Iterator[Finding]:
+def _findings_of_checks(survey: Survey) -> Iterator[ClusterFinding]:
     for cause in survey.check_causes:
         is_about_pd = any(pd.name in cause.members for pd in survey.pds)
         evidence = survey.pd_ctl(_PD_CTL_BY_CHECK.get(survey.failed_check, "health" if is_about_pd else "store"))
         threshold = f"the {survey.failed_check} health check fails"
-        yield Finding(
+        yield ClusterFinding(
             cause.name, Severity.CRITICAL, cause.members, cause.text, threshold, evidence, cause.fix, cause.data
         )

@@ -35,7 +35,7 @@ class StoreRecord:
 
 
 @dataclass(frozen=True, slots=True)
-class HostFacts:
+class SurveyedHost:
     """What a member's host shows. None of it is known on an attached cluster."""
 
     is_down: bool = False
@@ -53,7 +53,7 @@ class SurveyedMember:
     is_active: bool = True  # running and not paused
     version: str = ""
     store: StoreRecord = StoreRecord()
-    host: HostFacts = HostFacts()
+    host: SurveyedHost = SurveyedHost()
     metrics: MetricWindow = NO_METRICS
     settings: Mapping[str, Any] = field(default_factory=dict)
     clock_offset_s: float | None = None  # from this machine's clock

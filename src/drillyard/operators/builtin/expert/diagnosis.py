@@ -16,7 +16,7 @@ from drillyard.health.checks import HealthCheck
 from drillyard.health.exits import ExitedMember
 from drillyard.health.findings import metrics
 from drillyard.health.findings.rules import find_all
-from drillyard.health.findings.survey import HostFacts, Survey, SurveyedMember, SurveyedTransaction
+from drillyard.health.findings.survey import Survey, SurveyedHost, SurveyedMember, SurveyedTransaction
 from drillyard.model.member import DeployedMember, Exit
 from drillyard.model.topology import Role
 from drillyard.operations.survey.collect import take_survey
@@ -60,17 +60,17 @@ async def _inspect_member(
     if row["state"] == "paused":
         return member, _observed("paused", name)
     if "host" in row.get("ended", ""):
-        return replace(member, host=HostFacts(is_down=True)), None
+        return replace(member, host=SurveyedHost(is_down=True)), None
     if member.is_active and role is Role.PD:
         return member, None
     log = tuple((await view.log(name)).splitlines())
     if member.is_active:
-        return replace(member, host=HostFacts(is_loading=is_loading_regions(log, Clock().now()))), None
+        return replace(member, host=SurveyedHost(is_loading=is_loading_regions(log, Clock().now()))), None
     if not (host := await view.read("host", member=name)).get("last_end"):
         return member, None
     exited = ExitedMember(DeployedMember(name, role, exit=_parse_exit(host["last_end"])), log)
     others = tuple(one["path"] for one in host["directories"] if not one["is_data_dir"] and one["files"])
-    facts = HostFacts(rejected_store_id=find_rejected_store_id(exited), other_data_dirs=others)
+    facts = SurveyedHost(rejected_store_id=find_rejected_store_id(exited), other_data_dirs=others)
     flag = re.search(r"--advertise-addr[= ](\S+)", " ".join(host["flags"]))  # `members` has no ID for a tombstone
     return replace(member, address=flag[1] if flag else address, host=facts), diagnose_exit(exited)
 
