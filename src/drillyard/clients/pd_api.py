@@ -29,7 +29,7 @@ from drillyard.clients.pd_requests import (
     PdTransport,
 )
 from drillyard.clients.pd_throttling import SharedRead
-from drillyard.model.observation import ObservedCount, ObservedPdHealth, ObservedStore
+from drillyard.model.observation import ObservedCount, ObservedPdHealth, ObservedRegion, ObservedStore
 from drillyard.model.placement_rules import PlacementRule, RequiredVoters
 from drillyard.system.waiting import Clock, Deadline
 
@@ -41,7 +41,7 @@ FOLLOWER_HEADER = ("PD-Allow-follower-handle", "true")  # the member answers its
 QUICK_READ_TIMEOUT_S = 2.5
 SHORT_LIST = 1024  # a region list up to this length is cheap for PD
 MAX_LIST_BYTES = 4 << 20  # how much to read of a region list that has no limit parameter; about 8,000 regions
-LONG_LIST_TIMEOUT_S = 3.0
+LARGE_READ_TIMEOUT_S = 3.0
 GAUGE_INTERVAL_S = 10.0  # how often PD updates the region counts in its metrics
 RULES_PER_S = 100  # the placement rules are reused for one second per this many rules
 _REGION_GAUGE = re.compile(rb'\npd_regions_status\{type="([a-z-]+)-count"\} (\d{1,18}(?:\.\d+)?(?:e\+\d\d)?)(?=\n)')
@@ -96,7 +96,7 @@ class PdApi:
         self._clock = clock
         self._loading_s = loading_s
         self._member: HttpClient | None = None  # reads the metrics if this client is for a single member
-        self._gauges = SharedRead(self._fetch_region_gauges, lambda _: GAUGE_INTERVAL_S)
+        self._gauges = SharedRead(self._fetch_region_gauges, lambda _: GAUGE_INTERVAL_S, retry_s=GAUGE_INTERVAL_S)
         self._rules = SharedRead(self._fetch_rules, lambda found: found[0] // RULES_PER_S)
         self.listed_regions = 0  # running total for `regions` and `regions_in_check`
 
@@ -229,6 +229,10 @@ class PdApi:
         self.listed_regions += len(found)
         return found
 
+    async def region(self, region_id: int) -> ObservedRegion | None:
+        entry = await self.request("GET", f"/region/id/{region_id}")
+        return response_parsing.parse_region(entry) if response_parsing.optional_field(entry, "id") else None
+
     async def region_count(self) -> int:
         return response_parsing.as_int(await self._get("/regions/count", "count"))
 
@@ -258,12 +262,12 @@ class PdApi:
 
     async def sample_regions_in_check(self, kind: str) -> RegionList:
         """Like `regions_in_check`, for a list that is known to be long. The caller must limit how often it asks."""
-        listed = await self._read_region_list(f"/regions/check/{kind}", LONG_LIST_TIMEOUT_S)
+        listed = await self._read_region_list(f"/regions/check/{kind}", LARGE_READ_TIMEOUT_S)
         return replace(listed, entries=listed.entries[:SHORT_LIST])
 
     async def regions_on_store(self, store_id: int) -> RegionList:
         """Read the regions that have a replica on a store. A real PD starts with the regions that the store leads."""
-        return await self._read_region_list(f"/regions/store/{store_id}", LONG_LIST_TIMEOUT_S)
+        return await self._read_region_list(f"/regions/store/{store_id}", LARGE_READ_TIMEOUT_S)
 
     async def _read_region_list(self, path: str, timeout_s: float | None = None) -> RegionList:
         body = await self._requests.send(PdRequest("GET", path, timeout_s=timeout_s, head_bytes=MAX_LIST_BYTES))
@@ -281,7 +285,7 @@ class PdApi:
 
     async def _fetch_region_gauges(self) -> dict[str, int]:
         client = self._member or await self._connect_to_leader()
-        page = await client.get("/metrics", timeout_s=QUICK_READ_TIMEOUT_S)
+        page = await client.get("/metrics", timeout_s=LARGE_READ_TIMEOUT_S)
         if page.status != 200:
             raise PdHttpError(client.address, page)
         return {name.decode(): int(float(value)) for name, value in _REGION_GAUGE.findall(page.body)}
@@ -289,9 +293,10 @@ class PdApi:
     async def _connect_to_leader(self) -> HttpClient:
         """Return an HTTP client for the PD leader, for requests that followers do not forward."""
         if isinstance(self._requests, PdLeaderTransport):
-            urls = response_parsing.as_list(await self._get("/leader", "client_urls"))
             pds = await self._requests.running()
-            for url in urls:
+            if len(pds.addresses) == 1:
+                return pds.client(pds.addresses[0])
+            for url in response_parsing.as_list(await self._get("/leader", "client_urls")):
                 if (address := str(url).rpartition("//")[2].rstrip("/")) in pds.addresses:
                     return pds.client(address)
         raise CallFailed(calls.NO_LEADER, "the PD leader is not among the running members")

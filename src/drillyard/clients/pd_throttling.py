@@ -16,29 +16,33 @@ T = TypeVar("T")
 class SharedRead(Generic[T]):
     """A read whose result all callers share until it is `lifetime_s(result)` seconds old.
 
-    A failure is shared only with the callers that were already waiting.
+    A failure is shared for `retry_s` seconds.
     """
 
-    def __init__(self, read: Callable[[], Awaitable[T]], lifetime_s: Callable[[T], float] = lambda _: math.inf) -> None:
+    def __init__(
+        self,
+        read: Callable[[], Awaitable[T]],
+        lifetime_s: Callable[[T], float] = lambda _: math.inf,
+        retry_s: float = 0.5,
+    ) -> None:
         self._read = read
         self._lifetime_s = lifetime_s
+        self._retry_s = retry_s
         self._lock = asyncio.Lock()
         self._expires_at = -math.inf
-        self._failure: CallFailed | None = None
-        self._result: T
+        self._result: T | CallFailed
 
     async def __call__(self) -> T:
-        earlier_failure = self._failure
         async with self._lock:
-            if self._failure is not None and self._failure is not earlier_failure:
-                raise self._failure
             if environment.monotonic() >= self._expires_at:
                 try:
-                    self._result = await self._read()
+                    self._result = result = await self._read()
+                    lifetime_s = self._lifetime_s(result)
                 except CallFailed as failed:
-                    self._failure = failed
-                    raise
-                self._expires_at = environment.monotonic() + self._lifetime_s(self._result)
+                    self._result, lifetime_s = failed, self._retry_s
+                self._expires_at = environment.monotonic() + lifetime_s
+            if isinstance(self._result, CallFailed):
+                raise self._result
             return self._result
 
 

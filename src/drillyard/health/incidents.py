@@ -29,7 +29,6 @@ from drillyard.model.observation import (
     ObservedCount,
     ObservedDataPath,
     ObservedPlacement,
-    ObservedStore,
     ObservedStores,
     ObservedTimestamps,
     Probe,
@@ -61,8 +60,6 @@ MIN_DURATION_S: Mapping[Symptom, float] = {
 }
 UNRESPONSIVE_S = 5.0  # a running member counts as down after being unresponsive for this long
 SLOW_S = 0.5  # latency above which a probe write counts as slow
-# The free space at which a disk that is mostly filled by other programs is still fine. TiKV itself reserves 5 %.
-AMPLE_BYTES, AMPLE_FRACTION = 32 << 30, 0.1
 
 
 class IncidentChange(StrEnum):
@@ -233,13 +230,8 @@ def _store_findings(observation: Observation) -> Iterable[Finding]:
     names = {member.address: member.name for member in observation.started.members_with_role(Role.TIKV)}
     for store in seen.stores if seen is not None else ():
         name = names.get(store.address, store.address)
-        if store.is_low_on_space and (not _has_room_to_grow(store) or has_too_few_replicas(observation)):
+        if store.is_low_on_space and (not store.has_room_to_grow or has_too_few_replicas(observation)):
             yield Finding(Symptom.LOW_SPACE, f"{name} is low on space", name)
-
-
-def _has_room_to_grow(store: ObservedStore) -> bool:
-    """True if the store's data could double and still leave ample space, as on a large shared disk."""
-    return store.used is not None and store.available - store.used >= max(AMPLE_BYTES, AMPLE_FRACTION * store.capacity)
 
 
 def _region_findings(observation: Observation) -> Iterable[Finding]:

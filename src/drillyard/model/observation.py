@@ -50,6 +50,7 @@ LOW_SPACE = 0.2  # a store is low on space if less than this fraction of its cap
 # A store never counts as low on space if it has fewer than `FEW_REGIONS` regions and more than `FEW_REGIONS_SPACE`
 # bytes free.
 FEW_REGIONS, FEW_REGIONS_SPACE = 100, 8 << 30
+AMPLE_BYTES, AMPLE_FRACTION = 32 << 30, 0.1  # free space that is well above the 5 % that TiKV reserves
 REGION_CHECKS = (Probe.MISS_PEER, Probe.DOWN_PEER, Probe.PENDING_PEER, Probe.LEARNER_PEER)
 
 
@@ -156,6 +157,11 @@ class ObservedStore:
         if not self.capacity or (self.region_count < FEW_REGIONS and self.available > FEW_REGIONS_SPACE):
             return False
         return self.available < self.capacity * LOW_SPACE
+
+    @property
+    def has_room_to_grow(self) -> bool:
+        """True if the store's data could double and still leave ample space, as on a large shared disk."""
+        return self.used is not None and self.available - self.used >= max(AMPLE_BYTES, AMPLE_FRACTION * self.capacity)
 
 
 @dataclass(frozen=True, slots=True)
@@ -302,6 +308,10 @@ class ObservedRegion:
     @property
     def voters(self) -> list[ObservedPeer]:
         return [peer for peer in self.peers if peer.role is not PeerRole.LEARNER]
+
+    @property
+    def has_pending_voter(self) -> bool:
+        return bool(self.pending) and any(peer.peer_id in self.pending for peer in self.voters)
 
     def count_voters(self, ignored_stores: Collection[int] = ()) -> int:
         """Count the voters. During joint consensus, this is the size of the smaller configuration."""

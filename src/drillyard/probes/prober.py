@@ -49,7 +49,7 @@ from drillyard.probes.leaders import REGIONS_PER_PAGE, LeaderProbe, fetch_region
 from drillyard.probes.links import LinkProbe
 from drillyard.probes.lost_quorums import LostQuorumSearch
 from drillyard.probes.readings import HANG_FAILURES, check_running, step_result, take_reading
-from drillyard.probes.replication import LongListSamples, ReplicationProbe
+from drillyard.probes.replication import LongListSamples, ReplicationProbe, is_lag_transient
 from drillyard.probes.space import SpaceProbe
 from drillyard.probes.unchanged_links import ConnectivityCache, NetworkVersion
 from drillyard.system import environment
@@ -91,6 +91,7 @@ class Prober:
         pds = started.members_with_role(Role.PD)
         self._pds = {member.name: PdClient(member.name, member.address, dial) for member in pds}
         self._apis = {member.name: PdApi.for_member(member.address, dial, timeout_s) for member in pds}
+        self._real_pds = {member.name for member in pds if member.kind != EMULATED}
         stores = started.members_with_role(Role.TIKV)
         self._statuses = {member.name: HttpClient(member.status_address, dial) for member in stores}
         self._raw = RawClient([member.address for member in pds], timeout_s=WRITE_TIMEOUT_FACTOR * timeout_s, dial=dial)
@@ -191,8 +192,7 @@ class Prober:
         ]
 
     async def probe_region_counts(self, seen: Observation) -> tuple[Reading, ...]:
-        leader = self._most_reported_leader(seen)
-        is_real = any(member.name == leader and member.kind != EMULATED for member in self._started.members)
+        is_real = self._most_reported_leader(seen) in self._real_pds
         replication = cache(lambda pd: ReplicationProbe(seen, self._apis[pd], self._samples, is_emulated=not is_real))
 
         async def query(probe: Probe, pd: str) -> Answer:
@@ -231,7 +231,9 @@ class Prober:
 
     async def probe_regions(self, seen: Observation) -> tuple[Reading, ...]:
         """Fetch the region list. If it is truncated, cover the rest with PD's counters and a lost-quorum search."""
-        (regions,) = await _gather_readings(self._leader_queries(seen, {Probe.REGIONS: self._fetch_regions}))
+        (regions,) = await _gather_readings(
+            self._leader_queries(seen, {Probe.REGIONS: partial(self._fetch_regions, seen)})
+        )
         if not isinstance(listed := regions.answer, ObservedRegions) or listed.is_complete:
             return (regions,)
         counts = () if seen.cluster_reading(Probe.REGION_COUNT) else await self.probe_region_counts(seen)
@@ -274,7 +276,8 @@ class Prober:
     async def probe_stores_and_regions(self, seen: Observation) -> tuple[Reading, ...]:
         return await _gather_readings(
             self._leader_queries(
-                seen, {Probe.STORES: partial(self._fetch_stores, seen), Probe.REGIONS: self._fetch_regions}
+                seen,
+                {Probe.STORES: partial(self._fetch_stores, seen), Probe.REGIONS: partial(self._fetch_regions, seen)},
             )
         )
 
@@ -366,9 +369,12 @@ class Prober:
             answer.status == 200, "" if answer.status == 200 else f"HTTP {answer.status}: {answer.text}"
         )
 
-    async def _fetch_regions(self, pd: str) -> Answer:
+    async def _fetch_regions(self, seen: Observation, pd: str) -> Answer:
         self._page = await fetch_region_page(self._apis[pd])
         regions = tuple(response_parsing.parse_region(entry) for entry in self._page[:REGIONS_PER_PAGE])
+        is_lag_new = pd in self._real_pds and seen.cluster_answer(Probe.PENDING_PEER, ObservedCount) == ObservedCount(0)
+        if is_lag_new and await is_lag_transient(seen, self._apis[pd], regions):
+            regions = tuple(replace(region, pending=()) if region.has_pending_voter else region for region in regions)
         return ObservedRegions(regions, is_complete=len(self._page) <= REGIONS_PER_PAGE)
 
     # ---- Data path ----

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -21,11 +21,13 @@ from drillyard.clients import calls, response_parsing
 from drillyard.clients.calls import CallFailed
 from drillyard.clients.pd_api import SHORT_LIST, PdApi, RegionList, parse_key_range
 from drillyard.clients.pd_throttling import RegionBudget, SharedRead
+from drillyard.health.survivability import unavailable_stores
 from drillyard.model.observation import (
     Answer,
     Observation,
     ObservedCount,
     ObservedPlacement,
+    ObservedRegion,
     ObservedStore,
     ObservedStores,
     Probe,
@@ -37,6 +39,24 @@ EXAMPLE_REGIONS = 128  # regions to search for examples when a list is too long 
 MAX_COUNTED_RANGES = 32  # key ranges with their own voter count; each costs one request
 RECOUNTS = 3
 SAMPLED_REGIONS_PER_S = 200
+MAX_TRANSIENT_REGIONS = 100
+RECHECK_PAUSES_S = (0.05, 0.15, 0.3, 0.5, 0.5)
+
+
+async def is_lag_transient(seen: Observation, pd: PdApi, regions: Iterable[ObservedRegion]) -> bool:
+    """True if a few of the regions have a pending voter, and all of these catch up within a moment.
+
+    A new leader reports its followers as pending until they first respond, so every leader transfer looks like lag.
+    """
+    late, pauses = [region.region_id for region in regions if region.has_pending_voter], iter(RECHECK_PAUSES_S)
+    if not 0 < len(late) <= MAX_TRANSIENT_REGIONS or unavailable_stores(seen):
+        return False
+    for region_id in late:
+        while (region := await pd.region(region_id)) is not None and region.has_pending_voter:
+            if (pause_s := next(pauses, None)) is None:
+                return False
+            await asyncio.sleep(pause_s)
+    return True
 
 
 class LongListSamples:
@@ -99,7 +119,15 @@ class ReplicationProbe:
                 return ObservedCount(0)
             if length > SHORT_LIST:
                 return await self._estimate_long_list(check, length)
-        return await self._count_affected(check, await self._pd.regions_in_check(check))
+        listed = await self._pd.regions_in_check(check)
+        regions = map(response_parsing.parse_region, listed.entries)
+        if (
+            check is Probe.PENDING_PEER
+            and not self._is_emulated
+            and await is_lag_transient(self._seen, self._pd, regions)
+        ):
+            return ObservedCount(0)
+        return await self._count_affected(check, listed)
 
     async def _count_affected(self, check: Probe, listed: RegionList) -> ObservedCount:
         """Count the listed regions in which a voter is affected, extrapolating if only a part of the list was read."""

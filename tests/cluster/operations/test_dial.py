@@ -181,7 +181,7 @@ def test_prober_resolves_every_address(tmp_path: Path) -> None:
     async def work(names: FakeResolver) -> None:
         seen = await run_all_probes(names)
         assert [reading for reading in seen.readings if reading.failure is not None] == []
-        assert {reading.probe for reading in seen.readings} == set(Probe)
+        assert {reading.probe for reading in seen.readings} == set(Probe) - {Probe.PLACEMENT}  # only for a real PD
         assert set(names.asked) == {
             *map(advertised_address, PDS),
             *map(status_address, TIKVS),

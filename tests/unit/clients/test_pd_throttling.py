@@ -39,7 +39,7 @@ def test_a_large_cluster_is_counted_from_its_metrics_or_not_at_all(status, page,
 
     assert [None if isinstance(one, CallFailed) else one.count for one in asyncio.run(count())] == expected
     assert set(asked) == {"/pd/api/v1/regions/count", "/metrics"}
-    assert status != 200 or asked.count("/metrics") == 1
+    assert asked.count("/metrics") == 1
 
 
 def test_idle_time_saves_up_at_most_one_burst(monkeypatch):
