@@ -1,104 +1,127 @@
-"""The fix that `verify` suggests repairs the cluster when it is run verbatim, even with a non-default cluster name."""
+"""Every printed fix is safe to paste, and removes its cause when it is followed."""
 
 from __future__ import annotations
 
-import os
+import asyncio
+import inspect
 import re
-import shlex
-import shutil
-import signal
-from collections.abc import Callable
+from fnmatch import fnmatchcase
 
-import httpx
 import pytest
+from fix_cases import CASES, NOT_PROVOKED, Case
+from fix_site import BACKUP, ROWS, Site, commands_in, is_changing, paste
+from fix_steps import install_server
 
-from tests.support.shell import Shell
-from tests.support.waiting import until
+from drillyard.access import OperationContext
+from drillyard.cli import exit_codes
+from drillyard.health.causes.catalogue import VERIFY_CAUSES
+from drillyard.health.causes.exit_rules import EXIT_RULES
+from drillyard.health.causes.state_rules import STATE_RULES
+from drillyard.health.findings.rules import RULES
+from drillyard.model.topology import Role, Topology
+from drillyard.operations.up import verify
+from tests.support.waiting import until_async
 
-NAME = "other"
-
-
-def _state(drillyard: Shell, member: str) -> str:
-    document = drillyard("status", "--name", NAME, "--json").document
-    return next(str(one["state"]) for one in document["deployment"]["members"] if one["name"] == member)
-
-
-def _signal(number: int, *members: str) -> Callable[[Shell], None]:
-    def send(drillyard: Shell) -> None:
-        document = drillyard("status", "--name", NAME, "--json").document
-        pids = {one["name"]: one["pid"] for one in document["deployment"]["members"]}
-        for member in members:
-            os.kill(pids[member], number)
-        wanted = "exited" if number == signal.SIGKILL else "paused"
-        until(lambda: all(_state(drillyard, one) == wanted for one in members), f"{members} {wanted}")
-
-    return send
+PATIENCE_S = 180
 
 
-def _stop(*members: str) -> Callable[[Shell], None]:
-    def stop(drillyard: Shell) -> None:
-        for member in members:
-            assert drillyard("stop", member, "--name", NAME).code == 0
-
-    return stop
+def has_other_tools_changes(fix: str) -> bool:
+    others = (quoted for quoted in re.findall("`(.*?)`", fix) if not quoted.startswith("drillyard "))
+    return any(re.search(r"\b(delete|remove|rm|unsafe|set|reset|post)\b", quoted.lower()) for quoted in others)
 
 
-def _lose_data(member: str) -> Callable[[Shell], None]:
-    def lose(drillyard: Shell) -> None:
-        _stop(member)(drillyard)
-        shutil.rmtree(drillyard.home / "deployments" / NAME / "data" / member)
-        drillyard("start", member, "--name", NAME)
-        until(lambda: _state(drillyard, member) == "exited", f"{member} to exit")
+async def follow_fix(case: Case, site: Site) -> None:
+    seen = []
 
-    return lose
+    async def find_cause():
+        seen[:] = await site.diagnose(case.wait_s)
+        return next((cause for cause in seen if cause.name == case.cause), None)
 
+    async def is_gone():
+        return await find_cause() is None
 
-def _remove_pd(drillyard: Shell) -> None:
-    """Remove pd1 from the PD cluster, like `pd-ctl member delete`."""
-    endpoint = drillyard("connect", "--name", NAME).out.partition(",")[0]
-    httpx.delete(f"http://{endpoint}/pd/api/v1/members/name/pd1", timeout=10).raise_for_status()
+    await site.plant_state()
+    before = await site.read_state()
+    assert {("row", ROWS[0], b"old"), ("row", ROWS[0], b"new")} <= before
+    assert {"safe point", "etcd key", "scheduler"} <= {fact[0] for fact in before}
+    await site.run(*case.provoke)
+    fix = (await until_async(find_cause, lambda: f"the cause, in {seen}", PATIENCE_S, interval_s=3)).fix
 
+    assert case.says in fix
+    assert not has_other_tools_changes(fix)
+    changes = list(filter(is_changing, commands_in(fix)))
+    assert len(changes) == len(case.changes), fix
+    for command, expected in zip(changes, case.changes, strict=True):
+        assert fnmatchcase(command, f"{expected} --name {site.viewed_as}")
+    for command in commands_in(fix):
+        may_be_unhealthy = command.startswith(("verify", "status")) and case.advice
+        code = await paste(site.cluster.scope, command)
+        assert code == exit_codes.OK or (may_be_unhealthy and code == exit_codes.NOT_READY), command
+    await site.run(*case.advice)
+    await until_async(is_gone, lambda: f"the cause to leave {seen}", PATIENCE_S, interval_s=3)
 
-FAILURES = {
-    "killed": _signal(signal.SIGKILL, "tikv1"),
-    "paused": _signal(signal.SIGSTOP, "pd1"),
-    "stopped": _stop("pd2"),
-    "region-quorum-lost": _signal(signal.SIGKILL, "tikv0", "tikv2"),
-    "pd-quorum-lost": _stop("pd0", "pd1"),
-    "duplicate-store-address": _lose_data("tikv1"),
-    "pd-data-lost": _lose_data("pd0"),
-    "pd-removed": _remove_pd,
-}
-
-
-@pytest.fixture
-def cluster(drillyard: Shell) -> Shell:
-    assert drillyard("up", "--name", NAME, "--topology", str(drillyard.topology())).code == 0
-    return drillyard
-
-
-def _follow_fix(cluster: Shell) -> str:
-    """Run the commands that `verify` suggests as the fix, and return the name of the diagnosed cause."""
-    cause = cluster("verify", "--name", NAME, "--json").document["error"]["cause"]
-    commands = re.findall(r"`drillyard ([^`]+)`", cause["mend"])
-    assert commands, cause
-    if cause["name"] in ("duplicate-store-address", "pd-removed"):  # the owner decides to replace the member
-        commands = [f"replace {member} --name {NAME}" for member in cause["members"]]
-    for command in commands:
-        assert f"--name {NAME}" in command
-        done = cluster(*shlex.split(command))
-        assert done.code == 0, (cause["name"], command, done)
-    return str(cause["name"])
+    await site.run(*case.afterwards)
+    report = await verify(site.cluster, PATIENCE_S)
+    assert report.is_ready, report.trouble
+    assert await is_gone()  # it was not merely hidden by another cause
+    assert before - await site.read_state() == set()
 
 
 @pytest.mark.provokes("pd-removed")
-@pytest.mark.parametrize("names", [tuple(FAILURES)[:4], tuple(FAILURES)[4:]], ids=" ".join)
-def test_each_printed_fix_works(cluster: Shell, names: tuple[str, ...]) -> None:
-    for name in names:
-        FAILURES[name](cluster)
-        assert _follow_fix(cluster) == name
-        for _ in range(2):  # the first fix may only restore quorum; later fixes start the remaining members
-            if cluster("verify", "--name", NAME, "--wait", "--timeout", "20").code == 0:
-                break
-            _follow_fix(cluster)
-        assert cluster("verify", "--name", NAME, "--wait").code == 0, name
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("case", CASES, ids=lambda case: f"{case.runtime} {case.cause} {case.when}".strip())
+def test_the_fix_removes_the_cause_and_loses_nothing(case: Case, virtual_cluster, drillyard, tmp_path, monkeypatch):
+    monkeypatch.setattr("drillyard.watch.observer.POLL_S", 1.0)  # polling dominates the cost of a virtual wait
+
+    async def steps(cluster):
+        with pytest.MonkeyPatch.context() as patches:
+            await follow_fix(case, Site(cluster, tmp_path, patches))
+
+    async def on_processes():
+        async with OperationContext.for_home(drillyard.home).open_cluster("test") as cluster:
+            await cluster.refresh()
+            await steps(cluster)
+
+    if case.runtime == "virtual":
+        topology = Topology.of(case.pd, case.tikv)
+        for member in topology.members:
+            topology = topology.with_config(member.name, case.pd_config if member.role is Role.PD else case.tikv_config)
+        virtual_cluster(steps, topology)
+    else:
+        options = ("--topology", str(drillyard.topology(case.pd, case.tikv)), "--tikv-binary", install_server(tmp_path))
+        assert drillyard("up", "--name", "test", *options).code == exit_codes.OK
+        asyncio.run(on_processes())
+
+
+def test_harmful_commands_are_noticed(virtual_cluster, tmp_path, monkeypatch):
+    async def steps(cluster):
+        site = Site(cluster, tmp_path, monkeypatch)
+        await site.plant_state()
+        before = await site.read_state()
+        await site.run(
+            "act set setting=replication.max-replicas value=1 --yes",
+            "act remove-scheduler scheduler=evict-leader-scheduler",
+            f"act pd-send method=DELETE path=/gc/safepoint/{BACKUP} --yes",
+            "act etcd-delete key=/backup/checkpoint --yes",
+            20,
+        )
+        return {fact[0] for fact in before - await site.read_state()}
+
+    assert virtual_cluster(steps) == {"max-replicas", "replicas", "scheduler", "safe point", "etcd key"}
+
+
+def test_every_cause_has_a_case_or_a_reason():
+    provoked = {case.cause for case in CASES}
+    assert {*VERIFY_CAUSES, *(rule.cause for rule in RULES)} == provoked | NOT_PROVOKED.keys()
+    assert not provoked & NOT_PROVOKED.keys()
+
+
+def test_fixes_that_know_nothing_of_the_cluster_only_start_members():
+    """This covers the causes that cannot be brought about, and the fixes that evidence bundles record."""
+    for rule in (*EXIT_RULES, *STATE_RULES):
+        changes = list(filter(is_changing, commands_in(rule.fix.replace("{option}", ""))))
+        assert changes in ([], ["up"], ["down", "up"]), rule.name
+        assert not has_other_tools_changes(rule.fix), rule.name
+    for rule in RULES:
+        if rule.cause in NOT_PROVOKED:
+            assert not re.search(r"\.act\(|`drillyard|suggest_", inspect.getsource(rule.detect)), rule.cause

@@ -49,8 +49,8 @@ class StateRule:
 
 WAIT_COMMAND = "`drillyard verify --wait{option}`"
 _UNREACHABLE_FIX = (
-    "check {logs}, correct any error that it shows, then {revive}; if the host is down, ask its owner whether it "
-    "will return before you remove the member"
+    "check {logs}, and `dmesg` for an OOM kill; wait if it is still recovering, or else correct the error and "
+    "{revive}; if the host is down, ask its owner whether it will return before you remove the member"
 )
 _NO_HEARTBEAT_FIX = (
     "check its connection to the PD leader, and whether its disk hangs ({logs}); PD marks it Up as soon as a "
@@ -94,7 +94,7 @@ STATE_RULES: tuple[StateRule, ...] = (
         "a different cluster is responding at this cluster's addresses: {found}",
         "requests to these addresses do not reach this cluster's data; do not write to them",
         "check what is listening on these addresses (`drillyard status{option}`) and that each data "
-        "directory belongs to this cluster",
+        "directory belongs to this cluster; if PD has lost its data, keep the stores' data and ask the cluster's owner",
     ),
     StateRule(
         "crash-loop",
