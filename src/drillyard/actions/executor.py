@@ -72,6 +72,7 @@ class ActionExecutor:
         self.policy = policy
         self.approve = approve
         self.record = record
+        self.on_start: Callable[[Request], None] = lambda request: None  # called just before each change
         self._number = 0
         self._undoable: dict[int, _UndoRecord] = {}
         self._running: set[asyncio.Task[ActionResult]] = set()
@@ -118,6 +119,7 @@ class ActionExecutor:
                 )
             if not request.changes:
                 return self._report_result(await self._perform(request), on_answer)
+            self.on_start(request)
             self.record(request, None)
             change = self._apply_change(request, held.pop_all(), on_answer)
         return await self._run_shielded(change)

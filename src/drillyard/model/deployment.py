@@ -137,12 +137,10 @@ class Deployment:
 
     @property
     def why_no_write_probes(self) -> str:
-        """The reason why raw write probes are skipped despite the user's permission to write, otherwise empty."""
-        if not self.may_write or self.may_probe_writes:
+        """The reason why nothing is written despite the user's permission to write, otherwise empty."""
+        if not self.may_write or self.may_probe_writes or self.is_transactional:
             return ""
-        if self.tidb is TidbPresence.ABSENT:
-            return HAS_TXN_DATA if self.has_txn_data else TXN_DATA_UNKNOWN
-        return BELONGS_TO_TIDB if self.tidb is TidbPresence.PRESENT else TIDB_UNKNOWN
+        return TXN_DATA_UNKNOWN if self.tidb is TidbPresence.ABSENT else TIDB_UNKNOWN
 
     @property
     def is_attached(self) -> bool:

@@ -69,6 +69,7 @@ class ExpectedCluster:
     election_s: float = 1.0  # the stores' election timeout
     may_write: bool = True  # if False, the data path probe only reads
     why_not_written: str = ""  # why writes are skipped, if the reason is not a missing permission
+    is_transactional: bool = False  # the data path probe uses transactions, and no other key is written
 
     def member_name_at(self, address: str) -> str:
         """Return the name of the member at a client address, or the address itself if no known member has it."""

@@ -166,8 +166,11 @@ def _wait_schema(most_s: float) -> dict[str, Any]:
 def to_tool_result(answer: ActionResult) -> ToolResult:
     if answer.outcome is not Outcome.DONE:
         return ToolResult({"outcome": answer.outcome.value, "why": answer.why}, is_error=True)
-    changes = answer.request.changes
-    return ToolResult({"number": answer.request.number, "answer": answer.value} if changes else answer.value)
+    request = answer.request
+    warning = {"warning": request.cost.load_warning} if request.cost.load_warning else {}
+    return ToolResult(
+        {"number": request.number, "answer": answer.value, **warning} if request.changes else answer.value
+    )
 
 
 class SessionTools:

@@ -24,6 +24,7 @@ from drillyard.clients.http import HttpClient
 from drillyard.clients.pd import PdClient
 from drillyard.clients.pd_api import PdApi
 from drillyard.clients.pd_throttling import RegionBudget
+from drillyard.clients.single_key_txn import SingleKeyTxnClient
 from drillyard.clients.tikv import AttemptResult, CallResult, RawClient
 from drillyard.model.member import EMULATED, DeployedMember
 from drillyard.model.observation import (
@@ -94,7 +95,8 @@ class Prober:
         self._real_pds = {member.name for member in pds if member.kind != EMULATED}
         stores = started.members_with_role(Role.TIKV)
         self._statuses = {member.name: HttpClient(member.status_address, dial) for member in stores}
-        self._raw = RawClient([member.address for member in pds], timeout_s=WRITE_TIMEOUT_FACTOR * timeout_s, dial=dial)
+        client = SingleKeyTxnClient if started.is_transactional else RawClient
+        self._kv = client([member.address for member in pds], timeout_s=WRITE_TIMEOUT_FACTOR * timeout_s, dial=dial)
         self._leaders = LeaderProbe(self._statuses, now, nonce, 2 * timeout_s, dial)
         self._links = LinkProbe(self._apis, now, timeout_s, dial, network_version)
         self._health_lists = ConnectivityCache(network_version)
@@ -117,8 +119,8 @@ class Prober:
         if self._is_key_left:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(HUNG_CLEANUP_TIMEOUT_S if self._is_store_hanging else self._timeout_s):
-                    await self._raw.delete(self._key)
-        self._raw.close()
+                    await self._kv.delete(self._key)
+        self._kv.close()
         self._leaders.close()
         self._links.close()
         for name, pd in self._pds.items():
@@ -207,11 +209,12 @@ class Prober:
     async def probe_data_path(self, seen: Observation) -> tuple[Reading, ...]:
         """Write, read and delete the probe key.
 
-        Also test replication with one write to each store that has leaders.
+        Also test replication with one write to each store that has leaders, unless the data is transactional.
         """
+        is_raw = self._started.may_write and not self._started.is_transactional
         key, replicas = await asyncio.gather(
             self._read("", Probe.DATA_PATH, partial(self._key_round_trip, seen)),
-            self.probe_replicas(seen, self._write_timeout_s(seen) if self._started.may_write else None),
+            self.probe_replicas(seen, self._write_timeout_s(seen) if is_raw else None),
         )
         return key, *replicas
 
@@ -392,7 +395,7 @@ class Prober:
     async def _key_round_trip(self, seen: Observation) -> Answer:
         """Write, read back and delete the probe key, with one deadline for all steps."""
         # no cached route, and no PD leader to query
-        if not self._raw.cached_leader_address(self._key) and not self._most_reported_leader(seen):
+        if not self._kv.cached_leader_address(self._key) and not self._most_reported_leader(seen):
             raise CallFailed(calls.NO_LEADER, NO_LEADER)
         patience_s = self._write_timeout_s(seen)
         ends_at = asyncio.get_running_loop().time() + patience_s
@@ -407,7 +410,7 @@ class Prober:
             except TimeoutError:
                 reason, leader = (
                     f"no response within {patience_s * 1000:.0f} ms",
-                    self._raw.cached_leader_address(self._key),
+                    self._kv.cached_leader_address(self._key),
                 )
                 outcome = CallResult(AttemptResult.UNKNOWN, store=leader, kind=calls.TIMED_OUT, reason=reason)
                 self._is_store_hanging = True
@@ -421,13 +424,13 @@ class Prober:
         return ObservedDataPath(outcome.region_id, self._started.member_name_at(outcome.store))
 
     def _data_path_steps(self, value: bytes) -> tuple[_DataPathStep, ...]:
-        get = partial(self._raw.get, self._key)
+        get = partial(self._kv.get, self._key)
         if not self._started.may_write:
             return (_DataPathStep("read", get, is_read=True),)
         return (
-            _DataPathStep("write", partial(self._raw.put, self._key, value)),
+            _DataPathStep("write", partial(self._kv.put, self._key, value)),
             _DataPathStep("read back", get, is_read=True, expected=value),
-            _DataPathStep("delete", partial(self._raw.delete, self._key)),
+            _DataPathStep("delete", partial(self._kv.delete, self._key)),
             _DataPathStep(CONFIRM_DELETE_STEP, get, is_read=True),
         )
 

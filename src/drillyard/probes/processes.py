@@ -21,8 +21,18 @@ def build_expected_state(deployment: Deployment, cluster_id: int | None, since: 
     intervals = [_parse_duration(config.get("raftstore.pd-store-heartbeat-tick-interval", "10s")) for config in configs]
     fresh_s = min(MAX_HEARTBEAT_AGE_S, FRESH_HEARTBEATS * max(intervals, default=MAX_HEARTBEAT_AGE_S))
     election_s = min(map(_election_timeout_s, configs), default=1.0)
-    may_write, why_not = deployment.may_probe_writes, deployment.why_no_write_probes
-    return ExpectedCluster(deployment.members, cluster_id, fresh_s, since, election_s, may_write, why_not)
+    return with_write_mode(ExpectedCluster(deployment.members, cluster_id, fresh_s, since, election_s), deployment)
+
+
+def with_write_mode(expected: ExpectedCluster, deployment: Deployment) -> ExpectedCluster:
+    """Set whether and how the probes may write."""
+    is_transactional = deployment.may_write and deployment.is_transactional
+    return replace(
+        expected,
+        may_write=deployment.may_probe_writes or is_transactional,
+        why_not_written=deployment.why_no_write_probes,
+        is_transactional=is_transactional,
+    )
 
 
 def _election_timeout_s(config: Config) -> float:

@@ -42,7 +42,7 @@ from drillyard.model.observation import (
 )
 from drillyard.model.topology import DEFAULT_REPLICAS, Role
 from drillyard.probes.prober import Prober
-from drillyard.probes.processes import build_expected_state, process_readings
+from drillyard.probes.processes import build_expected_state, process_readings, with_write_mode
 from drillyard.runtimes.cluster_ids import record_cluster_id
 from drillyard.system import environment
 from drillyard.system.cpu_waits import CpuWaitSampler
@@ -109,10 +109,10 @@ class HealthObserver:
             [(member.name, member.addresses) for member in members]
             for members in (deployment.members, self.started.members)
         )
-        self.started = replace(self.started, why_not_written=deployment.why_no_write_probes)
-        if now != known or deployment.may_probe_writes != self.started.may_write:
+        wanted = with_write_mode(self.started, deployment)
+        if now != known or wanted != self.started:
             await self._cluster.connect()
-            self.started = replace(self.started, members=deployment.members, may_write=deployment.may_probe_writes)
+            self.started = replace(wanted, members=deployment.members)
             before, self._prober = self._prober, self._new_prober()
             await before.close()
 

@@ -132,6 +132,8 @@ def test_unreachable_addresses_are_reported_and_can_be_mapped(drillyard, tmp_pat
         assert prod.attach(*options, "--allow-writes", "--json").document["findings"] == []
         for words in (("verify", "--wait"), ("put", "k", "v"), ("load", "--keys=5", "--duration=1"), ("act", "locks")):
             assert (ran := prod(*words)).code == exit_codes.OK, ran
+        prod.attach("--allow-actions")
+        assert prod("act", "etcd-defragment", "member=pd0").err.startswith("warning: The member serves no etcd")
         assert prod.requests() == []  # nothing went to an advertised address
 
         drillyard("kill", "tikv0")

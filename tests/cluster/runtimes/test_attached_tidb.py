@@ -13,6 +13,7 @@ from drillyard.actions import garbage
 from drillyard.api import Yard
 from drillyard.clients import etcd
 from drillyard.clients.calls import CallFailed
+from drillyard.clients.single_key_txn import SingleKeyTxnClient
 from drillyard.errors import DrillyardError, NotAllowed, NotServed
 from drillyard.load import LoadPlan
 from drillyard.model.deployment import TidbPresence
@@ -59,6 +60,15 @@ async def attached(owner, home):
     return yard.cluster("prod")
 
 
+def writes_of_verify(home, recording="sent"):
+    shell, recorder = Shell(home / "attached"), Recorder(home / recording)
+    shell.env |= recorder.environment
+    report = shell("verify", "--wait", "--json", "--name", "prod").document["report"]
+    assert (report["is_ready"], report["were_writes_tried"]) == (True, True)
+    ports = {int(one.split(":")[1]) for row in report["members"] for one in row["addresses"].values()}
+    return [one for one in changes_in(recorder.take(ports)) if one != "batch get"]
+
+
 def test_commands_refuse_and_send_no_change(owner, tmp_path):
     install_tidb(owner)
     shell, recorder = Shell(tmp_path / "attached"), Recorder(tmp_path / "sent")
@@ -69,10 +79,8 @@ def test_commands_refuse_and_send_no_change(owner, tmp_path):
     for words in (("put", "test", "1"), ("load", "--duration", "1"), ("act", "run-gc", "keep_s=0", "--yes")):
         ran = shell(*words, "--name", "prod")
         assert (ran.code, "belongs to TiDB" in ran.out + ran.err) == (2, True), ran
-    ran = shell("verify", "--wait", "--name", "prod")
-    assert (ran.code, "writes not tested: the cluster belongs to TiDB" in ran.out) == (0, True), ran
-    rows = owner.cluster.status().members
-    requests = recorder.take({int(one.split(":")[1]) for row in rows for one in row.addresses.values()})
+    ports = {int(one.split(":")[1]) for row in owner.cluster.status().members for one in row.addresses.values()}
+    requests = recorder.take(ports)
     assert "POST /v3/kv/range" in requests
     assert changes_in(requests) == []
 
@@ -89,8 +97,14 @@ def test_detecting_tidb_stops_a_running_raw_load(owner, tmp_path):
     asyncio.run(scenario())
 
 
-def test_detecting_tidb_stops_write_probes(owner, tmp_path, monkeypatch):
+def test_detecting_tidb_stops_raw_write_probes(owner, tmp_path, monkeypatch):
     monkeypatch.setattr(outages, "SETTLE_S", 0.1)
+    transactions = []
+
+    async def record(client, mutation):  # keeps transactional data out of the shared cluster
+        transactions.append(mutation)
+
+    monkeypatch.setattr(SingleKeyTxnClient, "_write", record)
 
     async def scenario():
         prod = await attached(owner, tmp_path)
@@ -106,8 +120,8 @@ def test_detecting_tidb_stops_write_probes(owner, tmp_path, monkeypatch):
                 install_tidb(owner)
                 await until_async(lambda: not watch._clients, "the outage clients to stop")
                 async with asyncio.timeout(30):
-                    while await next_probe_writes() is not False:
-                        pass
+                    while not transactions:
+                        await anext(changes)
 
     asyncio.run(scenario())
 
@@ -132,7 +146,7 @@ def test_nothing_is_written_or_collected_while_etcd_does_not_answer(owner, tmp_p
     asyncio.run(scenario())
 
 
-def test_api_version_2_allows_raw_keys_but_no_probes_or_gc(own_cluster, tmp_path, monkeypatch):
+def test_api_version_2_allows_raw_keys_but_no_range_deletion_or_gc(own_cluster, tmp_path, monkeypatch):
     pd, store = Topology.of(1, 1).members
     owner = own_cluster(Topology((pd, replace(store, config={"storage.enable-ttl": True, "storage.api-version": 2}))))
     install_tidb(owner)
@@ -144,7 +158,6 @@ def test_api_version_2_allows_raw_keys_but_no_probes_or_gc(own_cluster, tmp_path
         prod = await attached(owner, tmp_path)
         await prod.put(b"test", b"1")
         assert await prod.get(b"test") == b"1"
-        assert not (await prod.verify(30)).were_writes_tried
         with pytest.raises(DrillyardError, match="belongs to TiDB"):
             await prod.act("run-gc")
         monkeypatch.setattr(ClusterAccess, "ask", no_answer)
@@ -152,3 +165,13 @@ def test_api_version_2_allows_raw_keys_but_no_probes_or_gc(own_cluster, tmp_path
             await prod.put(b"test", b"2")
 
     asyncio.run(scenario())
+    assert writes_of_verify(tmp_path) == ["batch prewrite"]
+
+
+def test_api_version_1_is_probed_with_a_transaction(owner, tmp_path):
+    """This leaves transactional data in the shared cluster, so it comes last."""
+    install_tidb(owner)
+    asyncio.run(attached(owner, tmp_path))
+    assert writes_of_verify(tmp_path) == ["batch prewrite"]
+    call_pd(owner, "/v3/kv/deleterange", {"key": GC_KEY})
+    assert writes_of_verify(tmp_path, "without-tidb") == ["batch prewrite"]

@@ -446,6 +446,7 @@ def attach(name: str, pd: str | None, mappings: tuple[str, ...], as_json: bool, 
             exit_codes.OK,
             print_as_text,
             deployment=json_output.status_to_json(standing),
+            used_by=list(standing.used_by),
             findings=[finding_record(finding) for finding in standing.findings],
         )
 

@@ -121,7 +121,7 @@ def act(action: str | None, arguments: tuple[str, ...], **more: Any) -> int:
     """
     import asyncio
 
-    from drillyard.actions.requests import ActionResult, Outcome, Policy
+    from drillyard.actions.requests import ActionResult, Outcome, Policy, Request
     from drillyard.actions.table import actions
     from drillyard.cli import exit_codes
     from drillyard.output import console
@@ -135,10 +135,15 @@ def act(action: str | None, arguments: tuple[str, ...], **more: Any) -> int:
         )
     given = dict(map(parse_name_value, arguments))
 
+    def warn_about_load(request: Request) -> None:
+        if request.cost.load_warning:
+            console.print_stderr(f"warning: {request.cost.load_warning}")
+
     async def execute() -> int:
         policy = Policy.ALL if more["is_allowed"] else Policy.SAFE
         async with yard.cluster(more["name"]).executor(policy) as executor:
             answers: list[ActionResult] = []
+            executor.on_start = warn_about_load
             try:
                 answer = await executor.call(action, given, more["reason"], on_answer=answers.append)
             except asyncio.CancelledError:
