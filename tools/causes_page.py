@@ -17,7 +17,7 @@ from drillyard.health.causes.catalogue import (
 )
 from drillyard.health.causes.cause import Cause
 from drillyard.health.causes.exit_rules import EXIT_RULES, ExitRule
-from drillyard.health.causes.state_rules import STATE_RULES, StateRule
+from drillyard.health.causes.state_rules import STATE_RULES
 from drillyard.health.exits import ExitedMember
 from drillyard.model.member import DeployedMember, EndedBy, Exit
 from drillyard.model.topology import Role
@@ -251,7 +251,7 @@ def _format_section(name: str) -> str:
             ]
             lines += [
                 "",
-                *_format_example(example or _example_from_template(name, known.text, known.data, _format_fix(known))),
+                *_format_example(example or _example_from_template(name, known.text, known.data, known.fix)),
             ]
             example = None
     if example is not None:
@@ -259,7 +259,7 @@ def _format_section(name: str) -> str:
     return "\n".join(lines)
 
 
-def _format_fix(entry: ExitRule | StateRule) -> str:
+def _format_fix(entry: ExitRule) -> str:
     if not entry.is_replaced:
         return entry.fix
     return f"`drillyard replace {{who}}`\n- **Fix if `replace` is unsupported or not known to be safe:** {entry.fix}"

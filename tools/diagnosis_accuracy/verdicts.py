@@ -21,11 +21,7 @@ PLANTED = {  # what a drill's set-up gets wrong before the incident
     "repair-off": {"labels-ignored", "repair-off"},
     "shared-host": {"labels-ignored"},
 }
-NOTHING_TO_SEE = {  # (drill, view): clients are served normally, and the view shows nothing wrong
-    ("pd-blip", "own"),
-    ("pd-blip", "attached"),
-    ("retired-store", "attached"),
-}
+ALREADY_OVER = ("pd-blip",)  # the fault has ended by the time of the survey, and clients are served normally
 SYMPTOMS_OF_DOWN_MEMBERS = ("store-down", "pd-down", "not-serving", "region-quorum-lost", "pd-quorum-lost")
 
 
@@ -67,15 +63,15 @@ def judge(trial: SurveyedTrial, view: str) -> Verdict:
         outcome = Outcome.SYMPTOM
     else:
         outcome = Outcome.NOTHING
-        errors += [] if (trial.drill, view) in NOTHING_TO_SEE else ["the incident gives no finding"]
+        errors += [] if trial.drill in ALREADY_OVER else ["the incident gives no finding"]
     return Verdict(
         Outcome.WRONG if errors else outcome, tuple(dict.fromkeys(one.cause for one in findings)), tuple(errors)
     )
 
 
 def _is_named(true: TrueCause, findings: list[ClusterFinding]) -> bool:
-    if "false-alarm" in true.causes:
-        return not findings
+    if not findings:
+        return "false-alarm" in true.causes
     matching = [finding for finding in findings if is_correct_answer(finding.cause, CLUSTER, [true])]
     return bool(matching) and set(true.subjects) <= {subject for finding in matching for subject in finding.subjects}
 

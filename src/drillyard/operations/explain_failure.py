@@ -13,7 +13,7 @@ from dataclasses import dataclass
 
 from drillyard.access import ClusterAccess
 from drillyard.errors import RuntimeRefusal
-from drillyard.health.causes import exit_diagnosis, search
+from drillyard.health.causes import addresses, exit_diagnosis, search
 from drillyard.health.causes.cause import UNKNOWN, Cause
 from drillyard.health.checks import Verdict
 from drillyard.health.exits import CRASH_SIGNALS, ExitedMember, describe_exit
@@ -58,9 +58,10 @@ async def explain(cluster: ClusterAccess, picture: ClusterStatus, pace: WaitTimi
     waited = f" after {picture.elapsed_s:.1f} s" if pace.waited_s and ending is ReportOutcome.NOT_READY else ""
     why = cause.text if cause is not None and cause.name != UNKNOWN else unmet[0]
     why += " (the cause is hidden during a trial)" if is_secret else ""
+    verdict_words = "cannot be checked" if cause is not None and cause.name == addresses.NAME else "is not healthy"
     return Problem(
         ending=ending,
-        text=_format_cluster_down(deployment) if is_down else f"{deployment.name} is not healthy{waited}: {why}",
+        text=_format_cluster_down(deployment) if is_down else f"{deployment.name} {verdict_words}{waited}: {why}",
         gate=verdict.gate.value,
         lacks=unmet,
         last_reading=_format_failed_reading(verdict),

@@ -62,7 +62,7 @@ def test_writes_wait_for_compaction(virtual_cluster):
         assert [(one.cause, one.subjects) for one in await current_findings(cluster)] == [("write-stall", STORES)]
         assert await total(cluster, "tikv_scheduler_too_busy_total") > 0
         await set_all(cluster, "rocksdb.rate-bytes-per-sec", "10GB")
-        assert await writing < 2
+        await asyncio.wait_for(writing, 1)
         assert await current_findings(cluster) == ()
 
     virtual_cluster(steps)

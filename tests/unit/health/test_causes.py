@@ -152,6 +152,16 @@ UNREACHED = Exit(None, None, False, NOW - 5, by=EndedBy.UNREACHED, error="it ref
 TIFLASH = ObservedStore(9, "h9:3930", "Disconnected", NOW - 40, 0, 1, is_tiflash=True)
 CASES = [
     # attached members and pods
+    Case(
+        "addresses-unreachable",
+        ("tikv1",),
+        (
+            with_response(
+                Probe.PROCESS, replace(make_process(True, 100, LONG_AGO), name="tikv1", unreachable=("h:1",)), "tikv1"
+            ),
+            timed_out("tikv1", Probe.STORE_SELF),
+        ),
+    ),
     Case("pd-down", ("pd1",), (gone("pd1"),), "refuses", ends=(with_member(end("pd1"), exit=UNREACHED),)),
     Case("store-down", ("tikv1",), (gone("tikv1"),), "refuses", ends=(with_member(end("tikv1"), exit=UNREACHED),)),
     Case(
@@ -441,7 +451,7 @@ RECOVERY_FIXES: list[tuple[tuple[Change, ...], str]] = [
     ),
     (
         (timed_out("pd1"), timed_out("pd2"), with_response(Probe.PD_SELF, SelfReportedHealth(False), "pd0")),
-        "`drillyard restart pd1 --name x`",
+        "find out why pd1 does not respond (`drillyard logs pd1 --name x`)",
     ),
     ((gone("tikv1", asked=True), paused("tikv0")), "`drillyard resume tikv0 --name x`"),
     (tuple(paused(name) for name in ("tikv0", "tikv1")), "`drillyard resume tikv0 --name x`"),

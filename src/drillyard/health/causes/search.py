@@ -22,7 +22,6 @@ from drillyard.health.causes.state_rules import (
 )
 from drillyard.health.facts import DiagnosisInput
 from drillyard.health.log_lines import search_log
-from drillyard.model.member import Ability
 
 
 def find_root_cause(facts: DiagnosisInput) -> Cause | None:
@@ -90,8 +89,6 @@ def _build_cause(rule: StateRule, found: RuleMatch, facts: DiagnosisInput) -> Ca
     else:
         words |= command_placeholders(first, facts.option) | {"revive": _format_recovery_commands(facts, found)}
     text, data, fix = (part.format(**words) for part in (rule.text, rule.data, rule.fix))
-    if rule.is_replaced and all(Ability.REPLACE in facts.member_state(name).abilities for name in found.members):
-        fix = join_names(f"`drillyard replace {name}{facts.option}`" for name in found.members)
     return Cause(rule.name, text, data, fix, found.members)
 
 
@@ -100,24 +97,25 @@ PLURAL_WORDS = {"is": "are", "was": "were", "its": "their"}
 
 
 def command_placeholders(first: str, option: str) -> dict[str, str]:
-    """Return the values for {first}, {logs} and {restart} in a message template. `first` is a member name."""
-    return {"first": first} | {verb: f"`drillyard {verb} {first}{option}`" for verb in ("logs", "restart")}
+    """Return the values for {first} and {logs} in a message template. `first` is a member name."""
+    return {"first": first, "logs": f"`drillyard logs {first}{option}`"}
 
 
 def attached_placeholders(first: str, missing: str) -> dict[str, str]:
     """Return the message template values for an attached cluster, where the user must start members manually."""
-    tools = "(with tiup, systemd or Kubernetes)"
-    logs, restart = f"{first}'s log on its host", f"restart {first} {tools}"
-    return {"first": first, "logs": logs, "restart": restart, "revive": f"start {missing} {tools}"}
+    revive = f"start {missing} (with tiup, systemd or Kubernetes)"
+    return {"first": first, "logs": f"{first}'s log on its host", "revive": revive}
 
 
 def _format_recovery_commands(facts: DiagnosisInput, found: RuleMatch) -> str:
-    """Return the start, resume or restart commands that bring back enough members to fix the problem."""
+    """Return the steps that bring back enough members to fix the problem."""
     if facts.is_down:
         return f"`drillyard up{facts.option}`"
 
     def command(name: str) -> str:
         seen = facts.member_state(name)
+        if seen.running and not seen.paused and not seen.restarts:  # a restart may interrupt a recovery
+            return f"find out why {name} does not respond (`drillyard logs {name}{facts.option}`)"
         verb = "start" if not seen.running else "resume" if seen.paused else "restart"
         return f"`drillyard {verb} {name}{facts.option}`"
 

@@ -44,7 +44,6 @@ class StateRule:
     text: str
     data: str
     fix: str
-    is_replaced: bool = False  # if True, suggest `drillyard replace` instead of `fix` when the runtime supports it
 
 
 WAIT_COMMAND = "`drillyard verify --wait{option}`"
