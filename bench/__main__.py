@@ -79,7 +79,7 @@ def all_benchmarks(soak_minutes: float = 60.0) -> tuple[Bench, ...]:
         ),
         Bench(
             "attached",
-            "`verify` with 200,000 regions (needs scripts/build-real-pd)",
+            "`verify` and `watch` with 200,000 regions (needs scripts/build-real-pd)",
             attached.measure,
             1,
             is_usual=False,
