@@ -26,11 +26,10 @@ OUTAGE_TIME = Figure("attached-outage-verify", "`verify` time after the loss of 
 OUTAGE_MEMORY = Figure("attached-outage-memory", "peak memory (RSS) of `verify` after the loss of a zone", "MB", 200.0)
 
 MAX_LISTED_PER_MINUTE = 50_000
-LOAD = (
-    Figure("pd-load-regions", "`watch` in that outage: regions that PD lists", "/min", MAX_LISTED_PER_MINUTE),
-    Figure("pd-load-requests", "`watch` in that outage: HTTP requests to PD", "/min"),
-    Figure("pd-load-bytes", "`watch` in that outage: data that PD sends", "MB/min"),
-)
+LISTED = Figure("pd-load-regions", "`watch` in that outage: regions that PD lists", "/min", MAX_LISTED_PER_MINUTE)
+REQUESTS = Figure("pd-load-requests", "`watch` in that outage: HTTP requests to PD", "/min")
+SENT = Figure("pd-load-bytes", "`watch` in that outage: data that PD sends", "MB/min")
+LOAD = (LISTED, REQUESTS, SENT)
 RELEASE_LOAD = tuple(Figure(f"{one.key}-release", f"{one.name}, release `{COMMIT}`", one.unit) for one in LOAD)
 LOAD_FIGURES = tuple(figure for pair in zip(LOAD, RELEASE_LOAD, strict=True) for figure in pair)
 FIGURES = (TIME, MEMORY, GROWTH, OUTAGE_TIME, OUTAGE_MEMORY, *LOAD_FIGURES)

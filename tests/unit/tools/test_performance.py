@@ -12,7 +12,7 @@ from xml.etree import ElementTree
 import pytest
 
 import bench
-from bench import saved_results, trials, virtual_costs
+from bench import attached, saved_results, trials, virtual_costs
 from bench.figures import Figure
 from tools import performance_page, plot
 from tools.performance_page import BLOCK, PAGE, PLOT_SPECS, README, TABLES, update_blocks
@@ -77,7 +77,8 @@ def test_tables_and_plots_use_only_known_figures() -> None:
     """A figure is known if a benchmark declares or generates it, or if it has a saved result."""
     modules = [importlib.import_module(f"bench.{found.name}") for found in pkgutil.iter_modules(bench.__path__)]
     declared = {one.key for module in modules for one in vars(module).values() if isinstance(one, Figure)}
-    declared |= {one.key for one in (*virtual_costs.FIGURES, *trials.WAITING_MEMORY)}  # declared in pairs
+    in_pairs = (*virtual_costs.FIGURES, *trials.WAITING_MEMORY, *attached.LOAD_FIGURES)
+    declared |= {one.key for one in in_pairs}
     generated = {
         *TABLES["large"],
         *TABLES["peers"],
