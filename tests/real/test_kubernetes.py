@@ -1,9 +1,10 @@
 """Tests the Kubernetes runtime on a real cluster.
 
-One test runs in the `kubernetes` lane; the rest are marked `long`.
+Two tests run in the `kubernetes` lane; the rest are marked `long`.
 """
 
 import json
+import os
 import signal
 import subprocess
 import sys
@@ -16,11 +17,23 @@ from kubernetes_node import running
 
 from drillyard.cli import exit_codes
 from drillyard.drills import catalogue
+from drillyard.runtimes.kubernetes.manifests import labels_of
 from drillyard.runtimes.kubernetes.namespace import PERMISSIONS
+from tests.support.tls_files import write_certificate
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.timeout(1500)
 KINDS = "statefulsets,services,configmaps,poddisruptionbudgets,pods"
+CUSTOM_KIND = """
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata: {name: notes.example.test}
+spec:
+  group: example.test
+  scope: Namespaced
+  names: {kind: Note, plural: notes}
+  versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object}}}]
+"""
 CLIENT = """
 import socket, sys, tikv
 hosts = dict(reversed(line.split()) for line in open(sys.argv[1]) if line[0] != "#")
@@ -83,26 +96,123 @@ def test_data_survives_all_pods_and_down_until_it_is_deleted(node, shell):
     ready(yard)
 
     before = {one["metadata"]["uid"] for one in node.items(namespace, "pods")}
-    node.kubectl("-n", namespace, "delete", "pods", "--all", "--grace-period=1")
+    node.kubectl("-n", namespace, "delete", "pods", "--all", "--grace-period=5", "--wait=false")
+    assert cause(yard)["name"] == "slow-start"
     ready(yard)
     assert before.isdisjoint(one["metadata"]["uid"] for one in node.items(namespace, "pods"))
-    assert yard("get", "cart").out == "3 bolts\n"
+    assert (ran := yard("get", "cart")).out == "3 bolts\n", ran
 
     assert yard("down").code == exit_codes.OK
     assert node.names(namespace, KINDS) == ["kube-root-ca.crt"]
     assert len(node.names(namespace, "persistentvolumeclaims")) == 6
     assert yard("logs", "pd0").out
     assert yard("up", "--timeout", "180").code == exit_codes.OK
-    assert yard("get", "cart").out == "3 bolts\n"
+    assert (ran := yard("get", "cart")).out == "3 bolts\n", ran
 
-    assert yard("down", "--delete-data").code == exit_codes.OK
-    assert namespace not in node.names("default", "namespaces")
+    ran = yard("down", "--delete-data")
+    assert (ran.code, namespace in node.names("default", "namespaces")) == (exit_codes.OK, False), ran
     until(
         lambda: not [one for one in node.items("default", "pv") if one["spec"]["claimRef"]["namespace"] == namespace],
         timeout_s=180,
         interval_s=1,
     )
     assert not list(shell.home.glob("deployments/life/*.json"))
+
+
+@pytest.fixture
+def team(node, shell, tmp_path):
+    """Yield kubectl for the locked-down namespace `team`. `shell` impersonates a user with rights only there."""
+    kubectl = partial(node.kubectl, "-n", "team")
+    kubectl("create", "namespace", "team")
+    kubectl("label", "namespace", "team", "pod-security.kubernetes.io/enforce=restricted")
+    kubectl("create", "quota", "team", "--hard=pods=2,requests.cpu=1,limits.cpu=8")
+    kubectl(
+        "create",
+        "secret",
+        "docker-registry",
+        "registry",
+        "--docker-server=localhost",
+        "--docker-username=a",
+        "--docker-password=b",
+    )
+    for resource in PERMISSIONS.keys() - {"namespaces"}:
+        name = resource.replace("/", "-")
+        kubectl("create", "role", name, f"--resource={resource}", f"--verb={','.join(PERMISSIONS[resource])}")
+        kubectl("create", "rolebinding", name, f"--role={name}", "--user=guest")
+    config = json.loads(kubectl("config", "view", "--minify", "--flatten", "-o", "json"))
+    config["users"][0]["user"]["as"] = "guest"
+    (tmp_path / "kubeconfig").write_text(json.dumps(config))
+    shell.env["KUBECONFIG"] = str(tmp_path / "kubeconfig")
+    kubectl("taint", "nodes", "--all", "team=db:NoSchedule")
+    yield kubectl
+    kubectl("taint", "nodes", "--all", "team-")
+    kubectl("delete", "namespace", "team", "--wait=false")
+
+
+@pytest.mark.alone
+@pytest.mark.provokes("pod-rejected")
+def test_a_cluster_runs_and_scales_back_in_a_restricted_namespace(node, shell, team):
+    yard, options = named(shell, "guest"), ("--namespace", "team", "--pd", "1", "--tikv", "1")
+    shell.env |= {"PD_CPU_LIMIT": "2", "TIKV_CPU_LIMIT": "2", "PULL_SECRETS": "registry", "TOLERATIONS": "team=db"}
+    assert "create namespaces" in up(node, yard).err
+    team("create", "service", "clusterip", "pd", "--tcp=1")
+    assert "services/pd in namespace team does not belong" in up(node, yard, *options).err
+    team("delete", "service", "pd")
+    before = node.names("team", f"{KINDS},pvc,secrets,quota,roles")
+    assert (ran := up(node, yard, *options)).code == exit_codes.OK, ran
+    assert "already holds another" in up(node, named(shell, "second"), *options).err
+    assert [pod["spec"]["imagePullSecrets"] for pod in node.items("team", "pods")] == [[{"name": "registry"}]] * 2
+    assert yard("put", "cart", "3 bolts").code == exit_codes.OK
+
+    for role, count in (("--tikv", "3"), ("--pd", "2")):
+        found = yard("scale", role, count, "--json").document["error"]["cause"]
+        assert (found["name"], "exceeded quota" in str(found)) == ("pod-rejected", True), found
+        assert (ran := yard("scale", role, "1")).code == exit_codes.OK, ran
+        assert node.names("team", "pvc") == ["data-pd-0", "data-tikv-0"]
+    team("patch", "quota", "team", "-p", '{"spec": {"hard": {"pods": 3}}}')
+    assert (ran := yard("scale", "--tikv", "2")).code == exit_codes.OK, ran
+    assert (ran := yard("get", "cart")).out == "3 bolts\n", ran
+
+    assert yard("down", "--delete-data").code == exit_codes.OK
+    assert node.names("team", f"{KINDS},pvc,secrets,quota,roles") == before
+
+
+@pytest.mark.long
+def test_a_failed_scale_out_is_undone_after_down(node, shell):
+    yard = named(shell, "quota")
+    assert up(node, yard, "--pd", "1", "--tikv", "1").code == exit_codes.OK
+    yard("put", "cart", "3 bolts")
+    node.kubectl("-n", "drillyard-quota", "create", "quota", "small", "--hard=pods=2")
+    for words in (("scale", "--tikv", "2"), ("down",), ("up",)):
+        assert (ran := yard(*words)).code == (exit_codes.OK if words == ("down",) else exit_codes.MEMBER_EXITED), ran
+    assert (ran := yard("scale", "--tikv", "1")).code == exit_codes.OK, ran
+    assert (ran := yard("get", "cart")).out == "3 bolts\n", ran
+
+    assert yard("down").code == exit_codes.OK
+    node.kubectl("-n", "drillyard-quota", "create", "quota", "cpu", "--hard=limits.cpu=1")
+    assert "must specify limits.cpu" in str(yard("up", "--json").document["error"]["cause"])
+    assert yard("logs", "pd0").out == ""  # not the log of the earlier run
+    node.kubectl("-n", "drillyard-quota", "delete", "quota", "--all")
+
+
+@pytest.mark.long
+@pytest.mark.skipif(bool(os.environ.get("DRILLYARD_TEST_CONTEXT")), reason="relies on the limits of the local node")
+@pytest.mark.provokes("limit-unsupported", "volume-not-writable")
+def test_settings_that_the_node_cannot_honour_have_a_cause_and_a_fix(node, shell):
+    yard, fixed = named(shell, "unfit"), {"PD_MEMORY": "0", "POD_USER": "0"}
+    start = partial(up, node, yard, "--pd", "1", "--tikv", "1", "--json")
+    for wrong, name in (({"PD_MEMORY": "512MiB"}, "limit-unsupported"), ({"POD_USER": "1000"}, "volume-not-writable")):
+        shell.env |= fixed | wrong
+        assert (error := start().document["error"])["cause"]["name"] == name, error
+        shell.env |= fixed
+        assert [yard("down").code, start().code, yard("down").code] == [exit_codes.OK] * 3
+
+
+@pytest.mark.long
+def test_a_drill_runs_without_noise_that_pods_cannot_inject(node, shell):
+    shell.env["DRILLYARD_CONTEXT"] = node.context
+    ran = shell("drill", "run", "host-dead", "--runtime", "kubernetes", "--operator", "expert", "--seed", "6", "--json")
+    assert ran.document["trial"]["result"] == "passed", ran
 
 
 @pytest.mark.long
@@ -158,7 +268,7 @@ def test_a_cluster_grows_and_shrinks_with_its_claims(node, shell):
         ran = yard("scale", "--pd", str(pd), "--tikv", str(tikv))
         assert ran.code == exit_codes.OK, ran
         assert [len(node.names("drillyard-size", kind)) for kind in ("pods", "pvc")] == [pd + tikv] * 2
-    assert yard("get", "cart").out == "3 bolts\n"
+    assert (ran := yard("get", "cart")).out == "3 bolts\n", ran
 
 
 @pytest.mark.long
@@ -227,6 +337,8 @@ def test_the_listed_permissions_are_needed_and_enough(node, shell):
             0,
             0,
         ]
+        assert "drillyard-rbac" in node.names("default", "namespaces")  # this user cannot see everything in it
+        node.kubectl("delete", "namespace", "drillyard-rbac")
     finally:
         node.kubectl("delete", "clusterrolebinding,clusterrole", "visitor")
 
@@ -238,11 +350,80 @@ def test_objects_of_others_are_left_alone(node, shell, tmp_path):
     assert up(node, yard, "--pd", "1", "--tikv", "1").code == exit_codes.OK
     with node.shell(tmp_path / "other") as other:
         assert "does not belong to this cluster" in up(node, named(other, "shared")).err
-    node.kubectl("-n", namespace, "create", "configmap", "theirs")
-    ran = yard("down", "--delete-data")
-    assert (ran.code, "configmaps/theirs" in ran.out) == (exit_codes.OK, True), ran
+    kubectl = partial(node.kubectl, "-n", namespace)
+    kubectl("apply", "-f", "-", given=CUSTOM_KIND)
+    kubectl("wait", "--for=condition=Established", "crd/notes.example.test")
+    kubectl("apply", "-f", "-", given="apiVersion: example.test/v1\nkind: Note\nmetadata: {name: theirs}")
+    kubectl("create", "cronjob", "theirs", "--image=localhost/none", "--schedule=0 0 29 2 *")
+    kubectl("create", "serviceaccount", "theirs")
+    kubectl("create", "rolebinding", "theirs", "--clusterrole=view", "--user=someone")
+    kubectl("create", "configmap", "theirs")
+    kubectl("label", "configmap", "theirs", *(f"{key}={value}" for key, value in labels_of("shared").items()))
+    theirs = [f"{kind}/theirs" for kind in ("configmaps", "cronjobs", "notes", "rolebindings", "serviceaccounts")]
+    ran = yard("down", "--delete-data", "--json")
+    assert (ran.code, f'it also contains {", ".join(theirs)}"' in ran.out) == (exit_codes.OK, True), ran
+    kubectl("get", *theirs)
     assert node.names(namespace, f"{KINDS},pvc") == ["kube-root-ca.crt", "theirs"]
-    node.kubectl("delete", "namespace", namespace)
+    node.kubectl("delete", f"namespace/{namespace}", "crd/notes.example.test")
+
+
+@pytest.mark.long
+def test_rendered_manifests_are_adopted(node, shell):
+    yard = named(shell, "mine")
+    node.kubectl("apply", "-f", "-", given=yard("render", "kubernetes", "--pd", "1", "--tikv", "1").out)
+    try:
+        assert "adopt mine" in up(node, yard).err
+        assert "does not belong" in up(node, yard, "--namespace", "drillyard-mine").err
+        node.kubectl("-n", "drillyard-mine", "rollout", "status", "statefulset/tikv")
+        assert (ran := shell("adopt", "mine", "--context", node.context)).code == exit_codes.OK, ran
+        ready(yard)
+        assert "Welcome to TiKV" in yard("logs", "tikv-0", "--tail", "999").out
+        assert yard("down").code == exit_codes.OK
+        assert node.names("drillyard-mine", "pods") == ["pd-0", "tikv-0"]
+    finally:
+        node.kubectl("delete", "namespace", "drillyard-mine")
+
+
+def with_tls(rendered):
+    """Yield the rendered objects with TLS from the Secret `tls`, and with PD on another port."""
+    for one in yaml.safe_load_all(rendered.replace("http://", "https://").replace("2379", "3379")):
+        if one["kind"] == "ConfigMap":
+            one["data"]["pd-0.flags"] += "--cacert=/tls/cert.pem\n--cert=/tls/cert.pem\n--key=/tls/key.pem\n"
+            files = 'ca-path = "/tls/cert.pem"\ncert-path = "/tls/cert.pem"\nkey-path = "/tls/key.pem"\n'
+            one["data"]["tikv-0.toml"] += f"[security]\n{files}"
+        elif one["kind"] == "StatefulSet":
+            pod = one["spec"]["template"]["spec"]
+            pod["volumes"].append({"name": "tls", "secret": {"secretName": "tls"}})
+            pod["containers"][0]["volumeMounts"].append({"name": "tls", "mountPath": "/tls"})
+            pod["containers"][0]["readinessProbe"] = {"tcpSocket": {"port": "client"}, "periodSeconds": 2}
+        yield one
+
+
+@pytest.mark.long
+def test_a_cluster_with_tls_is_adopted(node, shell, tmp_path):
+    yard, kubectl = named(shell, "safe"), partial(node.kubectl, "-n", "safe")
+    adopt = partial(shell, "adopt", "safe", "--context", node.context, "--namespace", "safe")
+    for folder in (own := tmp_path / "own", other := tmp_path / "other"):
+        folder.mkdir()
+        write_certificate(folder, "pd-0.pd.safe.svc")
+    client = f"--cert={own}/cert.pem", f"--key={own}/key.pem"
+    kubectl("create", "namespace", "safe")
+    try:
+        kubectl("create", "secret", "generic", "tls", f"--from-file={own}")
+        rendered = yard("render", "kubernetes", "--pd", "1", "--tikv", "1", "--namespace", "safe").out
+        kubectl("apply", "-f", "-", given=yaml.safe_dump_all(with_tls(rendered)))
+        kubectl("rollout", "status", "statefulset/tikv")
+        assert "--cacert" in adopt().err
+        assert "cannot load the TLS files" in adopt(f"--cacert={own}/none", *client).err
+        assert "certificate" in adopt(f"--cacert={other}/cert.pem", *client).err
+        assert (ran := adopt(f"--cacert={own}/cert.pem", *client)).code == exit_codes.OK, ran
+        ready(yard)
+        assert shell("attach", "safe", "--allow-writes").code == exit_codes.OK
+        assert (ran := yard("put", "cart", "3 bolts")).code == exit_codes.OK, ran
+        assert (ran := yard("get", "cart")).out == "3 bolts\n", ran
+        assert yard("down").code == exit_codes.OK
+    finally:
+        kubectl("delete", "namespace", "safe")
 
 
 def in_shape_of_operator(prefix, key):

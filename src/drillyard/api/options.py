@@ -38,6 +38,7 @@ class ClusterOptions:
     port: int | None = None
     relays: bool = False
     context: str | None = None
+    namespace: str | None = None
 
     def request(self, name: str) -> UpRequest:
         try:
@@ -58,6 +59,7 @@ class ClusterOptions:
             port=self.port,
             relays=self.relays,
             context=self.context,
+            namespace=self.namespace,
         )
 
     def _images(self) -> ContainerImages | None:
@@ -102,6 +104,7 @@ class ClusterKwargs(TypedDict, total=False):
     pd_image: str | None
     tikv_image: str | None
     context: str | None
+    namespace: str | None
 
 
 class ContextKwargs(ClusterKwargs, total=False):
@@ -144,14 +147,13 @@ def render_compose(wanted: ClusterOptions) -> str:
 def render_kubernetes(wanted: ClusterOptions, name: str) -> str:
     """Render the Kubernetes manifests that `up` would apply for a new cluster called `name`."""
     from drillyard.runtimes.home import check_name
-    from drillyard.runtimes.kubernetes import manifests, plans
+    from drillyard.runtimes.kubernetes import manifests, pod_settings
     from drillyard.runtimes.yaml_text import dump_documents
 
     request = wanted.request(check_name(name))
     topology = request.topology or Topology.of(profile=default_profile(wanted.runtime))
-    return dump_documents(
-        manifests.build_objects(name, topology, plans.resolve_settings(manifests.PodSettings(), request.images))
-    )
+    settings = pod_settings.resolve_settings(pod_settings.PodSettings(), request.images)
+    return dump_documents(manifests.build_objects(name, topology, settings, request.namespace))
 
 
 def _parse_profile(name: str) -> Profile:

@@ -85,14 +85,25 @@ class Yard:
             return await prove(cluster, request)
 
     async def adopt(
-        self, project: str, name: str, *, context: str | None = None, namespace: str | None = None
+        self,
+        project: str,
+        name: str,
+        *,
+        context: str | None = None,
+        namespace: str | None = None,
+        cacert: str | os.PathLike[str] | None = None,
+        cert: str | os.PathLike[str] | None = None,
+        key: str | os.PathLike[str] | None = None,
     ) -> DeploymentStatus:
         """Manage an existing Compose project as the cluster `name`.
 
-        With a Kubernetes `context` or `namespace`, `project` is a TiDB Operator cluster instead. Raises `Misuse` if
-        the project does not exist or `name` is taken.
+        With a Kubernetes `context` or `namespace`, `project` is instead a cluster from TiDB Operator or from
+        `drillyard render kubernetes`, and `cacert`, `cert` and `key` are its TLS files. Raises `Misuse` if the project
+        does not exist or `name` is taken.
         """
-        return await operate.adopt(self._scope.open_cluster(name), project, context, namespace)
+        return await operate.adopt(
+            self._scope.open_cluster(name), project, context, namespace, _tls_paths(cacert, cert, key)
+        )
 
     async def attach(
         self,
@@ -112,11 +123,8 @@ class Yard:
         already attached. `address_map` maps advertised addresses or hosts to ones that this machine can reach.
         Raises `Misuse` for invalid arguments, and `NotServed` if no PD responds.
         """
-        paths = [str(Path.cwd() / path) for path in (cacert, cert, key) if path is not None]
-        if 0 < len(paths) < len(TLS_KEYS[Role.PD]):
-            raise Misuse("TLS needs three files", "give --cacert, --cert and --key")
         addresses = tuple(one.strip() for one in (pd.split(",") if isinstance(pd, str) else pd))
-        tls_paths = (paths[0], paths[1], paths[2]) if paths else None
+        tls_paths = _tls_paths(cacert, cert, key)
         request = AttachRequest(
             name, addresses, tls_paths, allow_writes, allow_actions, tuple((address_map or {}).items())
         )
@@ -270,3 +278,10 @@ class Yard:
     def exists(self, name: str) -> bool:
         """True if a cluster called `name` exists, whether it is running or stopped."""
         return self._scope.runtime.load_plan(name) is not None
+
+
+def _tls_paths(*files: str | os.PathLike[str] | None) -> tuple[str, str, str] | None:
+    paths = [str(Path.cwd() / path) for path in files if path is not None]
+    if 0 < len(paths) < len(TLS_KEYS[Role.PD]):
+        raise Misuse("TLS needs three files", "give --cacert, --cert and --key")
+    return (paths[0], paths[1], paths[2]) if paths else None

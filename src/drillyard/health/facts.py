@@ -102,6 +102,8 @@ class DiagnosisInput:
 
     def recent_log_lines(self, name: str) -> tuple[str, ...]:
         """Return the lines that the member's current process logged in the last minute, newest first."""
+        if self.member_state(name).pending:  # any log is from the pod that is being replaced
+            return ()
         lines = reversed(last_run_lines(self.words.get(name, ())))
         return tuple(line for line in lines if self.observation.at - parse_log_time(line, 0.0) <= RECENT_S)
 

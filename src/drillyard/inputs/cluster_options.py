@@ -50,6 +50,7 @@ WANTED = (
         "Where the members run: local, compose or kubernetes. Drills also accept virtual (simulated time).",
     ),
     Option("context", str, "NAME", "Kubernetes context. Later commands on this cluster reuse it."),
+    Option("namespace", str, "NAME", "Existing Kubernetes namespace to run in (default: create one)."),
     *IMAGES,
     Option("timeout_s", float, "DURATION", "How long to wait for the health checks to pass.", default=60.0),
 )

@@ -284,6 +284,7 @@ CASES = [*EXITS, *DATA, *MEMBERSHIP, *LINKS_AND_DISKS, *SPACE, *SCHEDULING, *APP
 
 NOT_PROVOKED = {
     **dict.fromkeys(("missing-image", "unbound-claim", "unschedulable", "crash-loop"), "needs Kubernetes"),
+    **dict.fromkeys(("pod-rejected", "limit-unsupported", "volume-not-writable"), "needs Kubernetes"),
     "removed": "needs Docker",
     "timestamp-race": "only a real TiKV exits this way",
     "tiflash-down": "needs a real PD with a TiFlash store",

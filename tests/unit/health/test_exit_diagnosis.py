@@ -30,6 +30,9 @@ STAMP = "[2026/09/20 08:15:30.123 +00:00]"
 # Each case is (exited member, expected cause, expected fragment of the cause's text).
 LOG_CASES: list[tuple[ExitedMember, str, str]] = [
     (pd(by=EndedBy.NO_IMAGE, error="ErrImagePull"), "missing-image", "the image for pd1 is unavailable: ErrImagePull"),
+    (pd(by=EndedBy.REJECTED, error="exceeded quota"), "pod-rejected", "the pod for pd1: exceeded quota"),
+    (pd(by=EndedBy.NOT_STARTED, error="runc: cannot set memory limit: no cgroup"), "limit-unsupported", "no cgroup"),
+    (pd("mkdir /data/server: permission denied"), "volume-not-writable", "pd1 cannot write to its volume"),
     (pd(by=EndedBy.UNBOUND, error="no such class"), "unbound-claim", "pd1 has no volume: no such class"),
     (
         pd(by=EndedBy.UNSCHEDULABLE, error="Insufficient memory"),

@@ -359,16 +359,21 @@ def connect(name: str, hosts: bool, written: str | None, removed: str | None, **
 )
 @click.argument("project", metavar="PROJECT")
 @new_name_option
-@option("--context", help="Kubernetes context in which TiDB Operator runs the cluster.", metavar="NAME")
-@option("--namespace", help="Kubernetes namespace of the cluster (default: default).", metavar="NAME")
+@option("--context", help="Kubernetes context in which the cluster runs.", metavar="NAME")
+@option(
+    "--namespace", help="Kubernetes namespace (default: the context's, default or drillyard-PROJECT).", metavar="NAME"
+)
+@option("--cacert", help="CA certificate for a Kubernetes cluster with TLS.", metavar="FILE")
+@option("--cert", help="Client certificate for TLS.", metavar="FILE")
+@option("--key", help="Client private key for TLS.", metavar="FILE")
 @json_option
 def adopt(project: str, name: str | None, as_json: bool, **place: str | None) -> int:
-    """Manage an existing Docker Compose or TiDB Operator cluster.
+    """Manage an existing Docker Compose or Kubernetes cluster.
 
-    PROJECT is the Compose project or, with --context, the name of the TidbCluster. To monitor a cluster through its
-    PD address alone, use `attach`.
+    PROJECT is the Compose project or, with --context, the name of a TidbCluster or of a cluster from
+    `render kubernetes`. To monitor a cluster through its PD address alone, use `attach`.
 
-    At first, Drillyard only observes an adopted TiDB Operator cluster. To let Drillyard change it, run `attach` with
+    At first, Drillyard only observes an adopted Kubernetes cluster. To let Drillyard change it, run `attach` with
     the same name and --allow-writes or --allow-actions.
     """
     from drillyard.cli import exit_codes

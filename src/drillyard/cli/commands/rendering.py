@@ -63,6 +63,7 @@ def _print_rendered(make: Callable[[], str]) -> int:
 @name_option
 @shape_options
 @image_options
+@option("--namespace", help="Existing namespace for the objects (default: create one).", metavar="NAME")
 def render_kubernetes(name: str, **wanted: Any) -> int:
     """Print the manifests for `up --runtime kubernetes`."""
     from drillyard.api.options import ClusterOptions, render_kubernetes

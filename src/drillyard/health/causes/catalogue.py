@@ -78,6 +78,9 @@ NOT_IN_DRILLS = (
     "missing-image",
     "unbound-claim",
     "unschedulable",
+    "pod-rejected",
+    "limit-unsupported",
+    "volume-not-writable",
     "crash-loop",
 )
 CAUSES: Mapping[str, str] = {

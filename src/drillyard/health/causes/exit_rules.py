@@ -111,8 +111,36 @@ EXIT_RULES: tuple[ExitRule, ...] = (
         "",
         "{member} cannot be scheduled on any node: {found}",
         DATA_UNCHANGED,
-        "add a node or free up resources, or stop the cluster and start it with lower PD_MEMORY and TIKV_MEMORY",
+        "add a node or free up resources, or stop the cluster and start it with lower PD_MEMORY, TIKV_MEMORY, "
+        "PD_CPU or TIKV_CPU, or with TOLERATIONS for the nodes' taints",
         EndedBy.UNSCHEDULABLE,
+    ),
+    ExitRule(
+        "pod-rejected",
+        "A resource quota or an admission policy forbids a member's pod.",
+        "",
+        "Kubernetes refused to create the pod for {member}: {found}",
+        DATA_UNCHANGED,
+        "ask your Kubernetes administrator to allow the pod, or stop the cluster and start it with "
+        "settings that comply (such as TIKV_CPU, TIKV_CPU_LIMIT, TIKV_MEMORY or POD_USER); if `scale` added the "
+        "member, you can scale back",
+        EndedBy.REJECTED,
+    ),
+    ExitRule(
+        "limit-unsupported",
+        "A member's container cannot start because its host cannot enforce memory limits.",
+        r"cannot set memory limit.*",
+        "{member}'s host cannot enforce its memory limit: {found}",
+        DATA_UNCHANGED,
+        "stop the cluster and start it with PD_MEMORY=0 and TIKV_MEMORY=0",
+    ),
+    ExitRule(
+        "volume-not-writable",
+        "A member's pod runs as a user who cannot write to its volume.",
+        r"(?<![\w/])/data/server\b.{0,200}permission denied|permission denied: '/data/server\b.*",
+        "{member} cannot write to its volume: {found}",
+        DATA_UNCHANGED,
+        "stop the cluster and start it with POD_USER set to the ID of the volume's owner (0 for root)",
     ),
     ExitRule(
         "wrong-architecture",

@@ -20,7 +20,7 @@ from drillyard.inputs.limits import short_repr
 from drillyard.model.topology import LOOPBACK, Purpose, Role, ServerPaths, Topology, render_config, tolerated_failures
 from drillyard.runtimes import store_settings
 from drillyard.runtimes.containers import GRACE_S, PORTS, container_settings
-from drillyard.runtimes.kubernetes.pod_settings import PodSettings as PodSettings
+from drillyard.runtimes.kubernetes.pod_settings import PodSettings
 
 Object = dict[str, Any]
 

@@ -16,7 +16,6 @@ from drillyard.model.topology import Role, Topology
 from drillyard.runtimes.attached.plans import KnownMember, build_topology
 from drillyard.runtimes.kubernetes import manifests
 from drillyard.runtimes.kubernetes.pod_settings import PodSettings
-from drillyard.runtimes.kubernetes.pod_settings import resolve_settings as resolve_settings
 from drillyard.runtimes.plan_files import decode_topology, encode_topology, read_plan, write_private
 from drillyard.runtimes.registry import KUBERNETES
 from drillyard.system.locks import hold_lock
