@@ -103,7 +103,7 @@ CASES = {  # rule -> (a survey that triggers it, a similar one that does not)
     "etcd_quota": pair(lambda size: survey(pd_page=f"{metrics.ETCD_QUOTA} 100\n{metrics.ETCD_SIZE} {size}"), 81, 79),
     "safe_point_held": pair(lambda store: survey(store, safe_point_ages_s={"feed": 7200}, gc_age_s=1e6), FILLING, {}),
     "gc_off": pair(lambda store: survey(store, gc_age_s=math.inf), FILLING, {"free": 0.1}),
-    "low_space": pair(lambda is_low: survey({"free": 0.1, "is_low_on_space": is_low}), True, False),
+    "low_space": pair(lambda has_room: survey({"is_low_on_space": True, "has_room_to_grow": has_room}), False, True),
     "cut_from_clients": (trips(clients=None, tikv0=0.001), trips(clients=None)),
     "cut_from_pd": (trips(SILENT, pd0=None), trips(pd0=None)),
     "slow_between_members": (trips(tikv0=0.3, tikv1=0.3), trips(tikv0=0.3, tikv1=0.001)),

@@ -18,7 +18,7 @@ MEANING = (
 TEXT = "this machine cannot reach advertised addresses of members that PD reports as alive: {found}"
 DATA = f"{NO_DATA_LOST}; these members cannot be checked from here, and clients on this machine cannot use them"
 FIX = (
-    "run Drillyard inside the cluster's network, or forward each address and repeat `drillyard attach` with "
+    "run Drillyard inside the cluster's network, or forward each address and attach again with "
     "--map-address ADVERTISED=REACHABLE; if the addresses should work from here, check firewalls and DNS"
 )
 

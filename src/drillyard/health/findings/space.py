@@ -84,9 +84,10 @@ def gc_off(survey: Survey) -> Iterator[Match]:
     yield Match((), measured, survey.pd_ctl("service-gc-safepoint"), fix, is_critical=False)
 
 
-@rule("low-space", "a store has under 20% free, so PD places no replicas on it")
+@rule("low-space", "a store has under 20% free, and either has little room for its own data or replicas are missing")
 def low_space(survey: Survey) -> Iterator[Match]:
-    if low := [one for one in survey.stores if one.is_up and one.store.is_low_on_space]:
+    avoided_by_pd = [one for one in survey.stores if one.is_up and one.store.is_low_on_space]
+    if low := [one for one in avoided_by_pd if survey.short_regions or not one.store.has_room_to_grow]:
         is_own_data = any(one.store.used > (1 - one.store.free) / 2 for one in low)
         yield Match(
             names_of(low),

@@ -31,6 +31,7 @@ class StoreRecord:
     used: float = 0.0
     free: float = 1.0
     is_low_on_space: bool = False
+    has_room_to_grow: bool = False  # as on a large disk that other programs share
     is_evicted: bool = False  # its leaders were evicted on request, not automatically by PD
 
 

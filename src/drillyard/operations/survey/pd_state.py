@@ -69,6 +69,7 @@ async def _read_stores(source: SurveySource) -> dict[ObservedStore, StoreRecord]
     records = {}
     for entry in (await source.pd_get(ALL_STORES))["stores"]:
         store, status = response_parsing.parse_store(entry), entry["status"]
+        used = response_parsing.parse_size(status.get("used_size"))
         records[store] = StoreRecord(
             store_id=store.store_id,
             state=store.state,
@@ -77,9 +78,10 @@ async def _read_stores(source: SurveySource) -> dict[ObservedStore, StoreRecord]
             leader_weight=float(status.get("leader_weight", 1)),
             region_weight=float(status.get("region_weight", 1)),
             slow_score=int(status.get("slow_score", 1)),
-            used=response_parsing.parse_size(status.get("used_size")) / (store.capacity or math.inf),
+            used=used / (store.capacity or math.inf),
             free=store.available / store.capacity if store.capacity else 1.0,
             is_low_on_space=store.is_low_on_space,
+            has_room_to_grow=replace(store, used=used).has_room_to_grow,
         )
     return records
 
