@@ -80,6 +80,7 @@ nav:
       - Session API: reference/session-api.md
       - Actions: reference/actions.md
       - Faults: reference/faults.md
+      - Findings: reference/findings.md
       - Causes: reference/causes.md
       - Drills and grading: reference/drills.md
       - Drill files: reference/drill-files.md
@@ -87,6 +88,7 @@ nav:
       - The emulator: reference/emulator.md
   - Internals:
       - Measured results: internals/results.md
+      - Diagnosis accuracy: internals/diagnosis-accuracy.md
       - Health checks: internals/health-checks.md
       - Virtual time: internals/virtual-time.md
       - Campaigns: internals/campaigns.md

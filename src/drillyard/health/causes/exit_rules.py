@@ -137,7 +137,7 @@ EXIT_RULES: tuple[ExitRule, ...] = (
     ExitRule(
         "volume-not-writable",
         "A member's pod runs as a user who cannot write to its volume.",
-        r"(?<![\w/])/data/server\b.{0,200}permission denied|permission denied: '/data/server\b.*",
+        r"(?<!\w)(?<!/)/data/server\b.{0,200}permission denied|permission denied: '/data/server\b.*",
         "{member} cannot write to its volume: {found}",
         DATA_UNCHANGED,
         "stop the cluster and start it with POD_USER set to the ID of the volume's owner (0 for root)",

@@ -62,6 +62,30 @@
             "summary": "a probe write failed",
             "fix": "run `drillyard adopt {{ $labels.tidb_cluster }} --name {{ $labels.tidb_cluster }}` once, then run `drillyard verify --name {{ $labels.tidb_cluster }}` to see the cause and the fix"
           }
+        },
+        {
+          "alert": "CriticalFinding",
+          "expr": "drillyard_finding_open{severity=\"critical\"} == 1",
+          "for": "15s",
+          "labels": {
+            "severity": "critical"
+          },
+          "annotations": {
+            "summary": "Drillyard found {{ $labels.cause }}{{ with $labels.subject }} ({{ . }}){{ end }}",
+            "fix": "run `drillyard adopt {{ $labels.tidb_cluster }} --name {{ $labels.tidb_cluster }}` once, then run `drillyard verify --name {{ $labels.tidb_cluster }}` to see the cause and the fix"
+          }
+        },
+        {
+          "alert": "WarningFinding",
+          "expr": "drillyard_finding_open{severity=\"warning\"} == 1",
+          "for": "15s",
+          "labels": {
+            "severity": "warning"
+          },
+          "annotations": {
+            "summary": "Drillyard found {{ $labels.cause }}{{ with $labels.subject }} ({{ . }}){{ end }}",
+            "fix": "run `drillyard adopt {{ $labels.tidb_cluster }} --name {{ $labels.tidb_cluster }}` once, then run `drillyard verify --name {{ $labels.tidb_cluster }}` to see the cause and the fix"
+          }
         }
       ]
     }

@@ -1,0 +1,66 @@
+"""Generates docs/reference/findings.md from the rules."""
+
+from __future__ import annotations
+
+from drillyard.health.causes.catalogue import ALL_CAUSES
+from drillyard.health.findings.disks import PD_HUNG_S
+from drillyard.health.findings.rules import RULES
+from drillyard.operations.survey.collect import PEERS_PER_STORE, WINDOW_S
+from drillyard.operations.survey.direct import MAX_LOCK_SCAN_REGIONS
+
+INTRODUCTION = f"""\
+# Findings
+
+A *finding* is one thing that is wrong with a cluster, whether or not a health check fails. `verify`, `diagnose`,
+`watch`, the dashboard and `Cluster.findings()` all report the same findings, and none during a trial. They need neither
+TiDB nor Prometheus. [Diagnosis accuracy](../internals/diagnosis-accuracy.md) shows how often they are right.
+
+| Field | Meaning |
+| --- | --- |
+| `cause` | A stable name, from the table below or from [Causes](causes.md) |
+| `severity` | `critical` if a health check fails or clients are probably affected, otherwise `warning` |
+| `subjects` | The members, jobs or services concerned. Empty for the cluster as a whole |
+| `measured`, `threshold` | What was observed, and the condition under which it is reported |
+| `evidence` | A command that shows the same facts without Drillyard. With TLS, add your certificate options |
+| `data` | The effect on the stored data |
+| `fix` | What to do. Where only the owner of a service or setting can know, it says to ask them |
+
+A finding replaces its own symptoms. For example, a store with a hung disk is reported as `slow-disk` rather than as
+`store-disconnected`.
+
+## What Drillyard reads
+
+Drillyard reads PD's API, and every member's metrics and settings. Each store also forwards an empty request to
+{PEERS_PER_STORE} other stores and to the PD leader, which measures those links. On a cluster that
+Drillyard runs, it also reads logs, data directories and the results of its load generators.
+
+If a store has ever been slow or has rejected requests, its metrics are read again after {WINDOW_S:g} s, and only
+the change counts. A PD member with signs of a slow disk is watched until its next fsync, for at most
+{PD_HUNG_S:g} s.
+
+## Rules
+
+| Cause | Meaning | Reported when |
+| --- | --- | --- |"""
+
+LIMITS = f"""
+## Limits
+
+- Findings describe the present. They miss a problem that has already ended, and trends such as growing memory usage.
+  Use [Prometheus](../guides/monitoring.md) for those.
+- Locks are scanned only if all members run and there are at most {MAX_LOCK_SCAN_REGIONS} regions. On larger
+  clusters of real stores, old locks show up as `resolved-ts-stuck`.
+- A leader eviction is reported for as long as the store is up, also during a rolling restart that uses one.
+- There are no rules for the coprocessor, for the CPU usage of individual threads, or for a host's own metrics.
+- The thresholds are tested on emulated stores. `critical-error`, `resolved-ts-stuck`, `clock-drift` and the
+  detection of flow control are tested only on constructed input.
+"""
+
+
+def text() -> str:
+    rows = []
+    for cause in sorted({rule.cause for rule in RULES}):
+        meaning = ALL_CAUSES[cause].removesuffix(" No subject is required.")
+        conditions = "; or ".join(rule.threshold for rule in RULES if rule.cause == cause)
+        rows.append(f"| `{cause}` | {meaning} | {conditions} |")
+    return "\n".join([INTRODUCTION, *rows, LIMITS])
