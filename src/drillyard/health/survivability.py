@@ -455,15 +455,6 @@ def _find_service_risks(observation: Observation, stores: Collection[str]) -> It
         yield from (f"the link from {name} to {other} is slow" for other in links.slow if other in stores)
 
 
-def unavailable_stores(observation: Observation) -> list[ObservedStore]:
-    """Return the stores whose replicas do not count towards a quorum."""
-    listed = observation.cluster_reading(Probe.STORES)
-    if listed is None or not isinstance(listed.answer, ObservedStores):
-        return []
-    assessed = _assess_stores(observation, listed.answer, listed.answered_at)
-    return [store for store in listed.answer.stores if assessed[store.store_id].unusable is not None]
-
-
 def _assess_stores(observation: Observation, listed: ObservedStores, at: float) -> dict[int, _StoreAvailability]:
     current, full = observation.store_names(), full_stores(observation)
     stores = {}

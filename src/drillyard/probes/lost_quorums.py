@@ -14,10 +14,9 @@ from drillyard.clients import response_parsing
 from drillyard.clients.calls import CallFailed
 from drillyard.clients.pd_api import PdApi
 from drillyard.clients.pd_throttling import RegionBudget
-from drillyard.health.checks import has_too_few_replicas
-from drillyard.health.replicas import spare_voters
-from drillyard.health.survivability import unavailable_stores
-from drillyard.model.observation import Observation, ObservedRegion, ObservedStore
+from drillyard.model.observation import Observation, ObservedPlacement, ObservedRegion, ObservedStore, Probe
+from drillyard.model.topology import quorum
+from drillyard.probes.readings import unavailable_stores
 
 SEARCHED_REGIONS_PER_S = 200
 SEARCH_BURST = 8000
@@ -43,7 +42,7 @@ class LostQuorumSearch:
         self._found = tuple(region for region in self._found if not region.has_quorum_without(away))
         if not self._found or self._source not in {(store.store_id, store.region_count) for store in stores}:
             with suppress(CallFailed):  # the unread regions are reported as unchecked
-                await self._search(pd, stores, 0 if has_too_few_replicas(seen) else spare_voters(seen))
+                await self._search(pd, stores, _count_harmless_failures(seen))
         return self._found
 
     async def _search(self, pd: PdApi, stores: Sequence[ObservedStore], spare: int) -> None:
@@ -60,3 +59,11 @@ class LostQuorumSearch:
                 self._source = store.store_id, store.region_count
                 return
             self._cleared.add(store.store_id)
+
+
+def _count_harmless_failures(seen: Observation) -> int:
+    """Return how many stores can fail without breaking any quorum, or 0 if some regions may lack voters."""
+    totals = seen.cluster_answer(Probe.PLACEMENT, ObservedPlacement)
+    if totals is None or totals.voters < totals.wanted:
+        return 0
+    return totals.voter_counts[0] - quorum(totals.voter_counts[0])

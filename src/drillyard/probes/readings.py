@@ -15,6 +15,8 @@ from drillyard.model.observation import (
     Answer,
     Observation,
     ObservedDataPath,
+    ObservedStore,
+    ObservedStores,
     Probe,
     ProbeFailure,
     Reading,
@@ -70,6 +72,17 @@ def responsive_members(seen: Observation, role: Role) -> dict[str, DeployedMembe
     probe = Probe.PD_SELF if role is Role.PD else Probe.STORE_SELF
     own = ((member, seen.reading(probe, member.name)) for member in seen.started.members_with_role(role))
     return {member.name: member for member, reading in own if reading is not None and reading.answer is not None}
+
+
+def unavailable_stores(seen: Observation) -> list[ObservedStore]:
+    """Return the stores that are stopped, paused, replaced or out of contact with PD."""
+    processes, names = seen.answers(Probe.PROCESS, DeployedMember), seen.store_names()
+    inactive = {name for name, process in processes.items() if not process.running or process.paused}
+    return [
+        store
+        for store in (seen.cluster_answer(Probe.STORES, ObservedStores) or ObservedStores(())).stores
+        if store.store_id not in names or names[store.store_id] in inactive or store.state in ("Disconnected", "Down")
+    ]
 
 
 def step_result(outcome: CallResult, step: str, store: str) -> ObservedDataPath:

@@ -21,7 +21,6 @@ from drillyard.clients import calls, response_parsing
 from drillyard.clients.calls import CallFailed
 from drillyard.clients.pd_api import SHORT_LIST, PdApi, RegionList, parse_key_range
 from drillyard.clients.pd_throttling import RegionBudget, SharedRead
-from drillyard.health.survivability import unavailable_stores
 from drillyard.model.observation import (
     Answer,
     Observation,
@@ -33,6 +32,7 @@ from drillyard.model.observation import (
     Probe,
 )
 from drillyard.model.placement_rules import RequiredVoters
+from drillyard.probes.readings import unavailable_stores
 
 MAX_NAMED_REGIONS = 5
 EXAMPLE_REGIONS = 128  # regions to search for examples when a list is too long to request
