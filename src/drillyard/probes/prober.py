@@ -46,10 +46,10 @@ from drillyard.model.observation import (
     SelfReportedHealth,
 )
 from drillyard.model.topology import Role, safe_name
-from drillyard.probes.leaders import REGIONS_PER_PAGE, LeaderProbe, fetch_region_page
+from drillyard.probes.leaders import REGIONS_PER_PAGE, STALE_ROUTE_BACKOFF_S, LeaderProbe, fetch_region_page
 from drillyard.probes.links import LinkProbe
 from drillyard.probes.lost_quorums import LostQuorumSearch
-from drillyard.probes.readings import HANG_FAILURES, check_running, step_result, take_reading
+from drillyard.probes.readings import HANG_FAILURES, check_running, step_result, take_reading, unavailable_stores
 from drillyard.probes.replication import LongListSamples, ReplicationProbe, is_lag_transient
 from drillyard.probes.space import SpaceProbe
 from drillyard.probes.unchanged_links import ConnectivityCache, NetworkVersion
@@ -63,6 +63,7 @@ LISTED_REGIONS_PER_S, LISTING_BURST = 400, 4096
 WRITE_TIMEOUT_FACTOR = 4  # timeout for a write and its reads, as a multiple of the request timeout
 HANGING_WRITE_S = 1.0  # maximum write timeout when a member is known to hang
 HUNG_CLEANUP_TIMEOUT_S = 0.3  # timeout for deleting the probe key from a hung store
+REGION_MOVED = {"not_leader", "epoch_not_match", "region_not_found", "stale_command"}
 NO_LEADER = "no PD member reports a leader"
 PdQuery = Callable[[str], Awaitable[Answer]]  # queries the PD member with the given name
 
@@ -403,10 +404,12 @@ class Prober:
         value = b"%d" % self._writes
         self._is_key_left, self._is_store_hanging = self._started.may_write, False
         outcome = CallResult(AttemptResult.OK)
+        # Rebalancing makes routes stale. While stores are unavailable, the first rejection is the result.
+        pauses = STALE_ROUTE_BACKOFF_S if self._real_pds and not unavailable_stores(seen) else ()
         for step in self._data_path_steps(value):
             try:
                 async with asyncio.timeout_at(ends_at):
-                    outcome = await step.take()
+                    outcome = await step.take_with_retries(pauses)
             except TimeoutError:
                 reason, leader = (
                     f"no response within {patience_s * 1000:.0f} ms",
@@ -443,6 +446,14 @@ class _DataPathStep:
     take: Callable[[], Awaitable[CallResult]]
     is_read: bool = False
     expected: bytes | None = None
+
+    async def take_with_retries(self, pauses_s: tuple[float, ...]) -> CallResult:
+        """Send the request, and repeat it after each pause for as long as the region's leader has moved."""
+        for pause_s in pauses_s:
+            if (outcome := await self.take()).kind not in REGION_MOVED:
+                return outcome
+            await asyncio.sleep(pause_s)
+        return await self.take()
 
 
 async def _gather_readings(questions: list[Coroutine[Any, Any, Reading]]) -> tuple[Reading, ...]:
