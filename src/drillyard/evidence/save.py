@@ -46,13 +46,14 @@ if TYPE_CHECKING:
 FORMAT = 1  # format version of bundle.json
 MAX_PD_RESPONSE_BYTES = 256 << 10
 PD_TIMEOUT_S = 1.0
+REGION_COUNT = "/pd/api/v1/regions/count"
 PD_PATHS = (
     "/health",
     "/pd/api/v1/health",
     "/pd/api/v1/members",
     "/pd/api/v1/cluster/status",
     "/pd/api/v1/stores",
-    "/pd/api/v1/regions/count",
+    REGION_COUNT,
     "/pd/api/v1/regions/check/miss-peer",
     "/pd/api/v1/regions/check/down-peer",
     "/pd/api/v1/regions/check/pending-peer",
@@ -204,13 +205,28 @@ async def _query_pd_members(deployment: Deployment, reach: MemberRoute) -> dict[
 
     async def query_member(member: DeployedMember) -> tuple[PdHttpResponse, ...]:
         client = HttpClient(member.addresses["client"], reach.resolve_address)
-        answers = await asyncio.gather(*(_query_pd(client, path) for path in PD_PATHS))
+        count = asyncio.ensure_future(_query_pd(client, REGION_COUNT))
+
+        async def query(path: str) -> PdHttpResponse:
+            if "/regions/check/" in path and _has_many_regions(await count):
+                return PdHttpResponse(path, failure="not requested, because PD would have to copy a long list")
+            return await (count if path == REGION_COUNT else _query_pd(client, path))
+
+        answers = await asyncio.gather(*map(query, PD_PATHS))
         client.close()
         return tuple(answers)
 
     members = deployment.members_with_role(Role.PD)
     found = await asyncio.gather(*(query_member(member) for member in members))
     return {member.name: answers for member, answers in zip(members, found, strict=True)}
+
+
+def _has_many_regions(count: PdHttpResponse) -> bool:
+    from drillyard.clients.pd_api import SHORT_LIST
+
+    with contextlib.suppress(ValueError, KeyError, TypeError):
+        return bool(json.loads(count.body)["count"] > SHORT_LIST)
+    return False
 
 
 async def _query_pd(client: Any, path: str) -> PdHttpResponse:
