@@ -107,7 +107,7 @@ CASES = {  # rule -> (a survey that triggers it, a similar one that does not)
     "cut_from_clients": (trips(clients=None, tikv0=0.001), trips(clients=None)),
     "cut_from_pd": (trips(SILENT, pd0=None), trips(pd0=None)),
     "slow_between_members": (trips(tikv0=0.3, tikv1=0.3), trips(tikv0=0.3, tikv1=0.001)),
-    "slow_from_clients": (trips(clients=0.35), trips(clients=0.25)),
+    "slow_from_clients": (trips(clients=0.55), trips(clients=0.45)),
     "slow_store_disk": pair(lambda count: survey(page=took(metrics.APPEND_LOG, 0.5, count)), 3, 1),
     "hung_store_disk": pair(lambda score: survey(SILENT, f"{metrics.SLOW_SCORE} {score}"), 100, 1),
     "slow_pd_disk": (survey(pd_s=8), survey(pd_page=took(metrics.WAL_FSYNC, 0.2), pd_s=8)),

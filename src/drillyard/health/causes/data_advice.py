@@ -14,6 +14,7 @@ from drillyard.health.causes.cause import Cause, join_names
 from drillyard.health.causes.exit_diagnosis import diagnose_exit, find_rejected_store_id
 from drillyard.health.causes.exit_rules import DUPLICATE_ADDRESS, EXIT_RULES, PD_REMOVED, REMOVED_PD_FIX
 from drillyard.health.facts import DiagnosisInput
+from drillyard.health.log_lines import last_run_lines, search_log
 from drillyard.health.survivability import compute_survivability
 from drillyard.model.member import Ability
 from drillyard.model.observation import ObservedCount, ObservedStores, Probe
@@ -53,11 +54,12 @@ def _advise_on_rejected_store(cause: Cause, facts: DiagnosisInput) -> Cause:
 
 def _advise_on_unusable_data(cause: Cause, facts: DiagnosisInput) -> Cause:
     """Suggest `drillyard replace` only if the other members are known to have a quorum."""
-    if PD_REMOVED in cause.text:
+    ended = next(end for end in facts.ends if end.name in cause.members)
+    if search_log(PD_REMOVED, last_run_lines(ended.lines)):
         return replace(cause, fix=REMOVED_PD_FIX)
     if advice := _advise_on_missing_copies(cause, facts):
         return advice
-    member = next(end.member for end in facts.ends if end.name in cause.members)
+    member = ended.member
     if Ability.REPLACE in member.abilities and compute_survivability(facts.observation).is_known(member.role):
         return replace(cause, fix=f"`drillyard replace {member.name}{facts.option}`")
     return cause
@@ -71,7 +73,7 @@ def _advise_on_missing_copies(cause: Cause, facts: DiagnosisInput) -> Cause | No
     if not others or (role is Role.TIKV and _max_replicas(facts) == 1):
         fix = f"keep all data directories, and ask the cluster's owner for {name}'s original data or a backup"
         if role is Role.PD:
-            fix += "; without either, PD can be rebuilt from the stores (`drillyard act pd-recover --help`)"
+            fix += "; without either, PD can be rebuilt from the stores (see the action `pd-recover`)"
         return replace(cause, data="no other member has a copy of its data", fix=fix)
     if facts.is_down or not compute_survivability(facts.observation).of(role).lost.count:
         return None
@@ -82,7 +84,7 @@ def _advise_on_missing_copies(cause: Cause, facts: DiagnosisInput) -> Cause | No
     else:
         fix = (
             "keep all data directories, and ask the cluster's owner whether the unavailable members or their disks can "
-            f"be brought back; the last resort can lose writes (`drillyard act {_LAST_RESORTS[role]} --help`)"
+            f"be brought back; the last resort can lose writes (see the action `{_LAST_RESORTS[role]}`)"
         )
     return replace(cause, data="the available members have no quorum, and may lack the latest writes", fix=fix)
 

@@ -54,11 +54,11 @@ FREE_SPACE_FIX = (
 PD_REMOVED = "has been permanently removed from the cluster"
 REMOVED_PD_FIX = (
     "ask the cluster's owner whether it was removed on purpose; if so, keep it stopped, and if not, let it join as a "
-    "new member with an empty data directory (`drillyard replace --help`)"
+    "new member with an empty data directory (see the command `replace`)"
 )
 REMOVED_STORE_FIX = (
     "ask the cluster's owner whether it was decommissioned; if so, take it out of the member list and the monitoring "
-    "(`drillyard act forget --help`), and if not, add a new store"
+    "(see the action `forget`), and if not, add a new store"
 )
 _REBUILD_FIX = (
     "keep its data directory, and check that the other members have a quorum (`drillyard verify{option}`); only then "
@@ -137,7 +137,7 @@ EXIT_RULES: tuple[ExitRule, ...] = (
     ExitRule(
         "volume-not-writable",
         "A member's pod runs as a user who cannot write to its volume.",
-        r"(?<!\w)(?<!/)/data/server\b.{0,200}permission denied|permission denied: '/data/server\b.*",
+        r"(?<!\w)(?<!/)/data/server\b.*?permission denied|permission denied: '/data/server\b.*",
         "{member} cannot write to its volume: {found}",
         DATA_UNCHANGED,
         "stop the cluster and start it with POD_USER set to the ID of the volume's owner (0 for root)",
@@ -202,7 +202,7 @@ EXIT_RULES: tuple[ExitRule, ...] = (
         "{member} has data from a different cluster: {found}",
         "nothing was written; a member never serves one cluster's data to another",
         "keep its data, and point it at its original PD; if PD has lost its data, restore that, or ask the cluster's "
-        "owner to rebuild PD with the stores' cluster ID (`drillyard act pd-recover --help`)",
+        "owner to rebuild PD with the stores' cluster ID (see the action `pd-recover`)",
         is_emptied=True,
     ),
     ExitRule(

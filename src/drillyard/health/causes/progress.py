@@ -29,6 +29,7 @@ HANG_AFTER_S = 5.0  # a starting member is stuck if it is unresponsive and makes
 STALL_S = 30.0
 STARTING_S = 120.0  # a member counts as starting for at most this long
 LOADS_REGION = '"create peer"'  # logged for each region that a store loads, so every occurrence is progress
+WELCOME = "Welcome to TiKV"  # the first line that a store logs
 READY = "ready to serve"  # logged by a store that has started, and by a new PD leader
 MAX_LISTED_LINKS = 5  # maximum number of links listed in a message
 
@@ -128,7 +129,7 @@ def is_loading_regions(log: Sequence[str], now: float) -> bool:
     for line in reversed(log):
         if READY in line:
             return False
-        if "Welcome to TiKV" in line:
+        if WELCOME in line:
             return any(LOADS_REGION in one and now - parse_log_time(one, 0.0) < STALL_S for one in log)
     return False
 

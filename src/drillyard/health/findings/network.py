@@ -5,6 +5,7 @@ from __future__ import annotations
 import shlex
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
+from statistics import median_low
 
 from drillyard.health.findings.rule import (
     UNRESPONSIVE,
@@ -83,11 +84,14 @@ def slow_between_members(survey: Survey) -> Iterator[Match]:
         )
 
 
-@rule("link-slow", f"a member is over {format_duration(SLOW_LINK_S)} farther from this machine than the nearest member")
+@rule(
+    "link-slow",
+    f"a round trip from here to a member takes {format_duration(SLOW_LINK_S)} more than twice the usual time",
+)
 def slow_from_clients(survey: Survey) -> Iterator[Match]:
     times = {one.name: took_s for one in survey.members if (took_s := one.round_trips_s.get(CLIENTS)) is not None}
-    nearest_s = min(times.values(), default=0)
-    if slow := [member for member in survey.members if times.get(member.name, 0) > nearest_s + SLOW_LINK_S]:
+    usual_s = median_low(times.values() or [0.0])  # this machine may be far away, or busy
+    if slow := [member for member in survey.members if times.get(member.name, 0) > 2 * usual_s + SLOW_LINK_S]:
         yield Match(
             names_of(slow),
             list_briefly(

@@ -26,7 +26,7 @@ T = TypeVar("T")
 _Entries = dict[tuple[str, str], tuple[Path, object]]  # (kind, name) -> the defining file and the entry's fields
 
 
-class Cluster(Struct, frozen=True, rename="kebab", omit_defaults=True):
+class ApiServer(Struct, frozen=True, rename="kebab", omit_defaults=True):
     server: str
     tls_server_name: str = ""
     insecure_skip_tls_verify: bool = False
@@ -86,7 +86,7 @@ class _ContextEntry(Struct, frozen=True):
 
 class Context(Struct, frozen=True):
     name: str
-    cluster: Cluster
+    cluster: ApiServer
     user: User
     namespace: str
 
@@ -113,7 +113,7 @@ def load_context(paths: str, name: str) -> Context:
         )
     entry = _convert_entry(entries, "context", name, _ContextEntry)
     user = _convert_entry(entries, "user", entry.user, User) if entry.user else User()
-    context = Context(name, _convert_entry(entries, "cluster", entry.cluster, Cluster), user, entry.namespace)
+    context = Context(name, _convert_entry(entries, "cluster", entry.cluster, ApiServer), user, entry.namespace)
     _validate(context)
     return context
 

@@ -73,7 +73,7 @@ async def fetch_record(api: KubernetesApi, plan: KubernetesPlan) -> Object | Non
         return found
     fix = "use another name (--name)"
     if _has_labels(plan, found):
-        fix += f", or monitor the cluster there with `drillyard adopt {plan.name} --context {plan.place.context}`"
+        fix += f", or monitor it with `drillyard adopt {plan.name} --context {plan.place.context} --name {plan.name}`"
     else:
         fix += f", or add `--namespace {namespace}` to run in the existing namespace"
     raise PlanDiffers(f"{title} does not belong to this cluster", fix)
