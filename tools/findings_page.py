@@ -50,8 +50,10 @@ LIMITS = f"""
   Use [Prometheus](../guides/monitoring.md) for those.
 - Locks are scanned only if all members run and there are at most {MAX_LOCK_SCAN_REGIONS} regions. On larger
   clusters of real stores, old locks show up as `resolved-ts-stuck`.
-- A leader eviction is reported for as long as the store is up, also during a rolling restart that uses one.
-- There are no rules for the coprocessor, for the CPU usage of individual threads, or for a host's own metrics.
+- During a rolling restart, the member that is down is reported, and so is any eviction of its leaders.
+- If a member's metrics do not arrive within 2 s, the rules that need them are skipped for that member.
+- There are no rules for slow reads, lock waits, the coprocessor, the CPU usage of threads, or a host's own metrics.
+  Real stores do not report their open files.
 - The thresholds are tested on emulated stores. `critical-error`, `resolved-ts-stuck`, `clock-drift` and the
   detection of flow control are tested only on constructed input.
 """

@@ -110,7 +110,7 @@ CASES = {  # rule -> (a survey that triggers it, a similar one that does not)
     "slow_from_clients": (trips(clients=0.55), trips(clients=0.45)),
     "slow_store_disk": pair(lambda count: survey(page=took(metrics.APPEND_LOG, 0.5, count)), 3, 1),
     "hung_store_disk": pair(lambda score: survey(SILENT, f"{metrics.SLOW_SCORE} {score}"), 100, 1),
-    "slow_pd_disk": (survey(pd_s=8), survey(pd_page=took(metrics.WAL_FSYNC, 0.2), pd_s=8)),
+    "slow_pd_disk": (survey(pd_s=8, failed_check="timestamps"), survey(pd_s=8)),
     "repair_off": pair(lambda limit: survey(config={"schedule.replica-schedule-limit": limit}), 0, 1),
     "no_store_fits": pair(lambda zones: survey(SILENT, config=ISOLATED, zones=zones), "aabc", "abca"),
     "labels_ignored": (survey(zones="aabc"), survey(zones="abcd")),
@@ -130,7 +130,7 @@ CASES = {  # rule -> (a survey that triggers it, a similar one that does not)
     "slow_requests": pair(lambda s: survey(page=took(metrics.STORAGE_LATENCY, s, labels='{type="write"}')), 1, 0.05),
     "near_limit": pages(f"{metrics.MEMORY_QUOTA} 100\n{metrics.MEMORY}", 95, 75),
     "critical_error": pages(metrics.CRITICAL_ERRORS, 1, 0),
-    "timestamps_ahead": (survey(timestamps_ahead_s=3600), survey(timestamps_ahead_s=3)),
+    "timestamps_ahead": (survey(timestamps_ahead_s=3600), survey(timestamps_ahead_s=63)),
     "clock_drift": pair(lambda offset_s: survey(member={"clock_offset_s": offset_s}), 50, 61),
     "versions_differ": pair(lambda version: survey(member={"version": version}), "8.1.0", ""),
     "settings_differ": pair(lambda name: survey(member={"settings": {name: 1}}), "gc.batch-keys", "storage.data-dir"),
@@ -169,6 +169,16 @@ def test_rules_see_the_last_of_many_stores():
 def test_a_cause_replaces_only_the_symptoms_of_its_own_member():
     causes = (failed("store-disconnected", "tikv3"), failed("store-down", "tikv0"))
     assert found(survey({"slow_score": 99}, check_causes=causes)) == [("store-down", "tikv0"), ("slow-disk", "tikv3")]
+
+
+def test_a_member_that_is_down_is_not_hidden_by_other_findings():
+    down, full = failed("store-down", "tikv0", "tikv3"), f"{metrics.ETCD_QUOTA} 100\n{metrics.ETCD_SIZE} 99"
+    assert found(survey({"slow_score": 99}, pd_page=full, check_causes=(down,)))[0] == ("store-down", "tikv0", "tikv3")
+
+
+def test_other_signs_of_the_same_causes():
+    assert found(survey(config={"schedule.enable-make-up-replica": "false"})) == [("repair-off",)]
+    assert found(survey(page=f"{metrics.DISCARD_RATIO} 5")) == [("write-stall", "tikv3")]
 
 
 def test_a_warning_never_replaces_a_failed_check():

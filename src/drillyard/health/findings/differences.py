@@ -36,7 +36,9 @@ _PD_MEMBER_SETTINGS = ("lease", "election-interval", "tick-interval", "tso-save-
     data="ordering is safe, but locks do not expire until the clock has caught up",
 )
 def timestamps_ahead(survey: Survey) -> Iterator[Match]:
-    if survey.timestamps_ahead_s > CLOCK_SKEW_S and survey.pds:
+    offsets = [one.clock_offset_s for one in survey.members if one.clock_offset_s is not None]
+    # If the members' clocks are just as far ahead, it is this machine's clock that is wrong.
+    if survey.timestamps_ahead_s - max(0.0, median(offsets or [0.0])) > CLOCK_SKEW_S and survey.pds:
         yield Match(
             (),
             f"PD's timestamps are {format_duration(survey.timestamps_ahead_s)} ahead of this machine's clock",

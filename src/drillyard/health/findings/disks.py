@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from drillyard.health.checks import HealthCheck
 from drillyard.health.findings import metrics
 from drillyard.health.findings.rule import (
     UNRESPONSIVE,
@@ -67,7 +68,7 @@ def hung_store_disk(survey: Survey) -> Iterator[Match]:
 
 @rule(
     "slow-disk",
-    f"a PD member's fsync takes over {PD_SLOW_S:g} s on average, or the leader completes none in {PD_HUNG_S:g} s",
+    f"a PD member's fsync takes over {PD_SLOW_S:g} s on average, or a failing leader completes none in {PD_HUNG_S:g} s",
     explains=(*UNRESPONSIVE, "clock-jump"),
 )
 def slow_pd_disk(survey: Survey) -> Iterator[Match]:
@@ -83,7 +84,8 @@ def slow_pd_disk(survey: Survey) -> Iterator[Match]:
     leader = survey.pd_leader
     if leader is None or etcd_usage(leader) > ETCD_FULL:  # a full etcd rejects writes, so it has nothing to sync
         return
-    if leader.metrics.seconds >= PD_HUNG_S and not leader.metrics.count(metrics.WAL_FSYNC):
+    is_failing = survey.failed_check in (HealthCheck.PD_QUORUM, HealthCheck.TIMESTAMPS)
+    if is_failing and leader.metrics.seconds >= PD_HUNG_S and not leader.metrics.count(metrics.WAL_FSYNC):
         yield Match(
             (leader.name,),
             f"the PD leader {leader.name} completed no fsync in {leader.metrics.seconds:.0f} s",

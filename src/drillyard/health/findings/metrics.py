@@ -18,6 +18,7 @@ PENDING_COMMANDS = "tikv_scheduler_contex_total"
 TOO_BUSY = "tikv_scheduler_too_busy_total"
 QUOTA_DELAY = "tikv_txn_command_throttle_time_total"
 THROTTLED_FLOW = "tikv_scheduler_throttle_flow"
+DISCARD_RATIO = "tikv_scheduler_discard_ratio"
 LEVEL_FILES = "tikv_engine_num_files_at_level"
 SLOW_SCORE = "tikv_raftstore_slow_score"
 CHANNEL_FULL = "tikv_channel_full_total"
@@ -40,6 +41,7 @@ _SERIES_BY_FAMILY = {  # family -> a label that its relevant series have
     **dict.fromkeys((CHANNEL_FULL, CRITICAL_ERRORS, PENDING_TASKS, RESOLVED_TS_GAP, RESOLVED_TS_REGION), ""),
     **dict.fromkeys((SLOW_SCORE, MEMORY, MEMORY_QUOTA, OPEN_FILES, MAX_OPEN_FILES), ""),
     **dict.fromkeys((WAL_FSYNC, ETCD_SIZE, ETCD_QUOTA, IS_ETCD_LEADER), ""),
+    DISCARD_RATIO: "",
     STORAGE_LATENCY: WRITE,
     STORAGE_RESULTS: TOO_LARGE,
     COMMAND_STAGES: PREWRITE,

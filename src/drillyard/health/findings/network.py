@@ -63,7 +63,8 @@ def cut_from_pd(survey: Survey) -> Iterator[Match]:
             names_of(cut),
             f"{list_briefly(names_of(cut))} cannot reach the PD leader {leader.name}, so PD gets no heartbeats",
             survey.pd_ctl(f"store {cut[0].store.store_id}"),
-            f"repair the firewall or route to {leader.address}{suggest_moving_leaders(survey, [leader])}",
+            f"repair the firewall or route to {leader.address}"
+            + ("" if survey.is_attached else suggest_moving_leaders(survey, [leader])),
         )
 
 

@@ -47,9 +47,8 @@ def is_under_pressure(store: SurveyedMember) -> bool:
 def _is_stalled(store: SurveyedMember) -> bool:
     """Flow control holds the number of files near its limit, so a reading just below the limit counts too."""
     limit = store.settings.get(STALL_SETTING) or DEFAULT_STALL_FILES
-    return (
-        store.metrics.highest(metrics.LEVEL_FILES) >= NEAR_LIMIT * limit
-        or store.metrics.highest(metrics.THROTTLED_FLOW) > 0
+    return store.metrics.highest(metrics.LEVEL_FILES) >= NEAR_LIMIT * limit or any(
+        map(store.metrics.highest, (metrics.THROTTLED_FLOW, metrics.DISCARD_RATIO))
     )
 
 
@@ -101,6 +100,7 @@ def store_overloaded(survey: Survey) -> Iterator[Match]:
             list_briefly(map(_describe_overload, busy)),
             busy[0].metrics_command("-E 'throttle_time|too_busy|channel_full|contex_total|pending_task|apply_log'"),
             f"find the source of the load (`{survey.pd_ctl('hot write')}`), and check the host's CPU usage",
+            is_critical=any(_is_slow(store, metrics.STORAGE_LATENCY) for store in busy),
         )
 
 

@@ -94,5 +94,5 @@ def suggest_moving_leaders(survey: Survey, faulty: Sequence[SurveyedMember]) -> 
     if member.store.is_evicted:
         return "; until then, keep its leaders evicted"
     if member.store.leaders and any(one.is_up and not one.store.is_evicted for one in others):
-        return f"; until then, run {survey.act('evict-leaders', member=member.name)}"
+        return f"; until then, run {survey.act('evict-leaders', member=member.name)}, and undo that afterwards"
     return ""

@@ -16,6 +16,7 @@ RULES: tuple[Rule, ...] = tuple(
     for topic in (hosts, space, network, disks, scheduling, overload, differences, applications)
     for rule in topic.RULES
 )
+_MEMBER_IS_DOWN = ("store-down", "store-disconnected", "pd-down", "killed", "stopped")
 _PD_CTL_BY_CHECK: dict[str, str] = {
     HealthCheck.PD_QUORUM: "health",
     HealthCheck.TIMESTAMPS: "member leader show",
@@ -32,7 +33,9 @@ def find_all(survey: Survey) -> tuple[ClusterFinding, ...]:
         finding
         for finding in _findings_of_checks(survey)
         if not any(
-            _is_critical(other) and finding.cause in (other.cause, UNKNOWN, *explained) and _overlaps(other, finding)
+            _is_critical(other)
+            and finding.cause in (other.cause, UNKNOWN, *explained)
+            and _accounts_for(other, finding)
             for other, explained in symptoms.items()
         )
     ]
@@ -65,8 +68,11 @@ def _covers(cause: ClusterFinding, symptom: ClusterFinding) -> bool:
     return not cause.subjects or set(cause.subjects) >= set(symptom.subjects)
 
 
-def _overlaps(cause: ClusterFinding, symptom: ClusterFinding) -> bool:
-    return _covers(cause, symptom) or not set(cause.subjects).isdisjoint(symptom.subjects)
+def _accounts_for(cause: ClusterFinding, failure: ClusterFinding) -> bool:
+    """True if the subjects fit. A failed check can also name bystanders, but a member that is down is never one."""
+    if failure.cause in _MEMBER_IS_DOWN:
+        return set(cause.subjects) >= set(failure.subjects)
+    return _covers(cause, failure) or not set(cause.subjects).isdisjoint(failure.subjects)
 
 
 def _findings_of_checks(survey: Survey) -> Iterator[ClusterFinding]:

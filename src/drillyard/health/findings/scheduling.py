@@ -29,7 +29,11 @@ MERGE_SETTINGS = {
     "schedule.merge-schedule-limit": 8,
 }
 BALANCE_SCHEDULERS = ("balance-leader-scheduler", "balance-region-scheduler")
-HALT = "schedule.halt-scheduling"
+REPAIR_SWITCHES = {
+    "schedule.halt-scheduling": "false",
+    "schedule.enable-make-up-replica": "true",
+    "schedule.enable-remove-down-replica": "true",
+}
 
 
 def _find_zero_settings(
@@ -41,13 +45,14 @@ def _find_zero_settings(
         yield Match((), measured, survey.pd_ctl("config show"), f"{IF_UNINTENDED} {commands}", is_critical)
 
 
-@rule("repair-off", "PD's limit for replica repairs is 0, or all scheduling is halted", data=REDUCED_TOLERANCE)
+@rule("repair-off", "PD's limit for replica repairs is 0, or a setting switches them off", data=REDUCED_TOLERANCE)
 def repair_off(survey: Survey) -> Iterator[Match]:
     effect, is_needed = "PD does not replace lost replicas", survey.short_regions > 0
     yield from _find_zero_settings(survey, REPAIR_SETTINGS, effect, is_critical=is_needed)
-    if survey.settings.get(HALT) in (True, "true"):
-        fix = f"{IF_UNINTENDED} {survey.act('set', setting=HALT, value='false')}"
-        yield Match((), f"{HALT} is true, so {effect}", survey.pd_ctl("config show"), fix, is_needed)
+    for setting, usual in REPAIR_SWITCHES.items():
+        if (value := str(survey.settings.get(setting, usual)).lower()) != usual:
+            fix = f"{IF_UNINTENDED} {survey.act('set', setting=setting, value=usual)}"
+            yield Match((), f"{setting} is {value}, so {effect}", survey.pd_ctl("config show"), fix, is_needed)
 
 
 @rule(

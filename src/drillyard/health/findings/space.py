@@ -66,21 +66,21 @@ def safe_point_held(survey: Survey) -> Iterator[Match]:
 
 @rule(
     "gc-off",
-    f"the GC safe point is over a day old while a store has under {LOW_FREE:.0%} free, or over a week under TiDB",
+    f"the GC safe point is over a day old while a store has under {LOW_FREE:.0%} free, or over two days under TiDB",
 )
 def gc_off(survey: Survey) -> Iterator[Match]:
     age_s = survey.gc_age_s or 0
-    if not ((_is_filling_up(survey) and age_s > DAY_S) or (survey.is_tidb and 7 * DAY_S < age_s < math.inf)):
+    if not ((_is_filling_up(survey) and age_s > DAY_S) or (survey.is_tidb and 2 * DAY_S < age_s < math.inf)):
         return
     if survey.is_tidb:
         fix = "TiDB runs GC here: check that it is running, and its variables `tidb_gc_enable` and `tidb_gc_life_time`"
     else:
         fix = (
-            "ask the applications' owners how far back they read; then run the action run-gc with that time as "
-            "keep_s, and compact one store at a time"
+            "ask the applications' owners whether they use transactions, and how far back they read; only then run "
+            "the action run-gc with that time as keep_s, and compact one store at a time"
         )
     state = "has never advanced" if math.isinf(age_s) else f"is {format_duration(age_s)} old"
-    measured = f"the GC safe point {state}, so old versions take up disk space"
+    measured = f"the GC safe point {state}, so old versions may take up disk space"
     yield Match((), measured, survey.pd_ctl("service-gc-safepoint"), fix, is_critical=False)
 
 
