@@ -100,7 +100,7 @@ def test_unexpected_exit_is_saved_once_with_its_cause(tmp_path: Path) -> None:
     assert set(told["causes"]["tikv1"]) == {"name", "text", "data", "mend", "members"}, "these JSON keys are public"
     page = (Path(first) / "index.html").read_text()
     assert "tikv1 has data from a different cluster" in page
-    assert "drillyard act pd-recover --help" in page, "the report must include the fix"
+    assert "<code>pd-recover</code>" in page, "the report must include the fix"
 
 
 def test_requested_exits_and_damaged_bundles_are_ignored(tmp_path: Path) -> None:
