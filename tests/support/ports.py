@@ -12,6 +12,7 @@ import socket
 from collections import deque
 
 RANGE = range(10_000, 20_000)
+RECORDED = range(15_400, 15_406)  # the PD members of a released sample cluster cannot move to other ports
 HELD = 400  # reservations to keep; older ports are either in use by now or never will be
 
 _given: set[int] = set()
@@ -22,7 +23,7 @@ def free_port() -> int:
     chance = random.Random()  # the global generator may be seeded identically in two processes
     while True:
         port = chance.choice(RANGE)
-        if port not in _given and _take(port):
+        if port not in _given and port not in RECORDED and _take(port):
             _given.add(port)
             return port
 
