@@ -11,7 +11,8 @@ from typing import Any
 
 RECORDINGS = Path(__file__).with_name("recordings")
 MAX_LABEL_SETS = 64  # the recording has each label's values, but not which combinations occur
-BUCKETS = (*(f"{0.00005 * 2**power:g}" for power in range(20)), "+Inf")
+BUCKETS = tuple(f"{0.00005 * 2**power:g}" for power in range(20))
+SAMPLES = 1000  # each histogram also has one slow sample, as on any store that has run for long, so it is read twice
 
 
 @cache
@@ -32,11 +33,12 @@ def _format_metric(metric: dict[str, Any]) -> Iterator[str]:
     choices = ([f'{label}="{value}"' for value in values] for label, values in metric["labels"].items())
     for labels in islice(product(*choices), MAX_LABEL_SETS):
         if metric["type"] == "histogram":
-            yield from (_format_sample(f"{name}_bucket", *labels, f'le="{bound}"') for bound in BUCKETS)
-            yield from (_format_sample(f"{name}_{part}", *labels) for part in ("sum", "count"))
+            yield from (_format_sample(f"{name}_bucket", *labels, f'le="{bound}"', value=SAMPLES) for bound in BUCKETS)
+            yield _format_sample(f"{name}_bucket", *labels, 'le="+Inf"', value=SAMPLES + 1)
+            yield from (_format_sample(f"{name}_{part}", *labels, value=SAMPLES + 1) for part in ("sum", "count"))
         else:
             yield _format_sample(name, *labels)
 
 
-def _format_sample(name: str, *labels: str) -> str:
-    return f"{name}{{{','.join(labels)}}} 0" if labels else f"{name} 0"
+def _format_sample(name: str, *labels: str, value: int = 0) -> str:
+    return f"{name}{{{','.join(labels)}}} {value}" if labels else f"{name} {value}"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from drillyard.health.causes.catalogue import ALL_CAUSES
 from drillyard.health.findings.disks import PD_HUNG_S
 from drillyard.health.findings.rules import RULES
-from drillyard.operations.survey.collect import PEERS_PER_STORE, WINDOW_S
+from drillyard.operations.survey.collect import MAX_SUSPECT_REGIONS, PEERS_PER_STORE, WINDOW_S
 from drillyard.operations.survey.direct import MAX_LOCK_SCAN_REGIONS
 
 INTRODUCTION = f"""\
@@ -21,12 +21,17 @@ TiDB nor Prometheus. [Diagnosis accuracy](../internals/diagnosis-accuracy.md) sh
 | `severity` | `critical` if a health check fails or clients are probably affected, otherwise `warning` |
 | `subjects` | The members, jobs or services concerned. Empty for the cluster as a whole |
 | `measured`, `threshold` | What was observed, and the condition under which it is reported |
-| `evidence` | A command that shows the same facts without Drillyard. With TLS, add your certificate options |
+| `evidence` | A command that shows the same facts without Drillyard |
 | `data` | The effect on the stored data |
 | `fix` | What to do. Where only the owner of a service or setting can know, it says to ask them |
 
 A finding replaces its own symptoms. For example, a store with a hung disk is reported as `slow-disk` rather than as
 `store-disconnected`.
+
+An orderly restart gives no finding for two minutes, although `verify` still fails while the member is down. On an
+attached cluster, a store's restart counts as orderly if its leaders were evicted first. A PD member gives no such sign,
+so `watch` allows it 30 s, and `verify` reports it at once. `verify` also reports a store that has lost all its leaders
+to an eviction and has not been restarted yet.
 
 ## What Drillyard reads
 
@@ -48,14 +53,11 @@ LIMITS = f"""
 
 - Findings describe the present. They miss a problem that has already ended, and trends such as growing memory usage.
   Use [Prometheus](../guides/monitoring.md) for those.
-- Locks are scanned only if all members run and there are at most {MAX_LOCK_SCAN_REGIONS} regions. On larger
-  clusters of real stores, old locks show up as `resolved-ts-stuck`.
-- During a rolling restart, the member that is down is reported, and so is any eviction of its leaders.
-- If a member's metrics do not arrive within 2 s, the rules that need them are skipped for that member.
-- There are no rules for slow reads, lock waits, the coprocessor, the CPU usage of threads, or a host's own metrics.
-  Real stores do not report their open files.
-- The thresholds are tested on emulated stores. `critical-error`, `resolved-ts-stuck`, `clock-drift` and the
-  detection of flow control are tested only on constructed input.
+- Locks are scanned only if all members run. With more than {MAX_LOCK_SCAN_REGIONS} regions, the scan covers the
+  {MAX_SUSPECT_REGIONS} regions in which the stores report the oldest resolved timestamps. Emulated stores report none.
+- There are no rules for a host's own metrics. Real stores do not report their open files.
+- The thresholds are tested on emulated stores. `critical-error`, `resolved-ts-stuck`, `clock-drift`, and the signs from
+  flow control, reads, latches, the coprocessor and thread pools are tested only on constructed input.
 """
 
 

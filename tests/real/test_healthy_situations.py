@@ -10,6 +10,7 @@ from real_pd import executable
 from drillyard.api import ClusterOptions, Yard
 from drillyard.clients.calls import CallFailed
 from drillyard.health.incidents import MIN_DURATION_S, Symptom
+from drillyard.watch.finding_tracker import FindingsUpdate
 from drillyard.wire import keys
 from tests.support.incident_log import record_incidents
 from tests.support.shell import Shell
@@ -114,8 +115,22 @@ def test_rebalancing(tmp_path):
 def test_rolling_restart(tmp_path):
     async def scenario():
         async with watched_cluster(tmp_path, pd=3, tikv=3) as scene:
-            ran = await asyncio.to_thread(Shell(tmp_path / "home", 400), "restart", "--rolling")
-            assert ran.code == 0, ran
+            findings = []
+
+            async def watch(view):
+                async for change in view.watch_with_findings():
+                    findings.extend(change.findings if isinstance(change, FindingsUpdate) else ())
+
+            async with asyncio.TaskGroup() as tasks:
+                watchers = [tasks.create_task(watch(view)) for view in scene.views]
+                restart = tasks.create_task(asyncio.to_thread(Shell(tmp_path / "home", 400), "restart", "--rolling"))
+                while not restart.done():
+                    findings += await scene.views[0].findings()
+                    await asyncio.sleep(0.2)
+                for watcher in watchers:
+                    watcher.cancel()
+            assert restart.result().code == 0, restart.result()
+            assert not findings, "\n".join(map(str, findings))
             await scene.assert_healthy()
 
     asyncio.run(scenario())

@@ -19,11 +19,12 @@ from drillyard.clients.txn_locks import error_text
 from drillyard.wire import keys, kvrpcpb
 
 SCAN_BATCH_SIZE = 1000
+SAMPLED_LOCKS_PER_REGION, SAMPLED_TRANSACTIONS = 64, 16
 
 
 async def find_old_locks(client: TxnClient, older_s: float) -> list[kvrpcpb.LockInfo]:
     """Return the locks of all transactions that started at least `older_s` seconds ago, in key order."""
-    oldest = await client.timestamps.get(client.new_deadline()) - (int(older_s * 1000) << LOGICAL_BITS)
+    oldest = await _timestamp_before(client, older_s)
     at, found = b"", list[kvrpcpb.LockInfo]()
     while oldest > 0:
         locks, end = await _scan_lock_batch(client, at, oldest)
@@ -37,12 +38,35 @@ async def find_old_locks(client: TxnClient, older_s: float) -> list[kvrpcpb.Lock
     return found
 
 
-async def _scan_lock_batch(client: TxnClient, at: bytes, oldest: int) -> tuple[Sequence[kvrpcpb.LockInfo], bytes]:
+async def sample_old_locks(client: TxnClient, older_s: float, region_starts: Iterable[bytes]) -> list[kvrpcpb.LockInfo]:
+    """Return a bounded number of old locks from these regions, and the primary locks of their transactions.
+
+    The transactions whose locks have the longest TTL are chosen, because expired locks block nobody.
+    """
+    oldest, found = await _timestamp_before(client, older_s), list[kvrpcpb.LockInfo]()
+    for start in region_starts:
+        found += (await _scan_lock_batch(client, keys.first_key_at_or_after(start), oldest, SAMPLED_LOCKS_PER_REGION))[
+            0
+        ]
+    primaries = {lock.lock_version: lock.primary_lock for lock in sorted(found, key=lambda lock: -lock.lock_ttl)}
+    chosen = list(primaries)[:SAMPLED_TRANSACTIONS]
+    for start_ts in chosen:
+        found += (await _scan_lock_batch(client, primaries[start_ts], oldest, 1))[0]
+    return [lock for lock in found if lock.lock_version in chosen]
+
+
+async def _timestamp_before(client: TxnClient, seconds: float) -> int:
+    return await client.timestamps.get(client.new_deadline()) - (int(seconds * 1000) << LOGICAL_BITS)
+
+
+async def _scan_lock_batch(
+    client: TxnClient, at: bytes, oldest: int, limit: int = SCAN_BATCH_SIZE
+) -> tuple[Sequence[kvrpcpb.LockInfo], bytes]:
     """Scan one batch of locks from key `at` within its region. Return the locks and the region's end key."""
     until = client.new_deadline()
     pauses = RetryBackoff(until)
     while True:
-        request = kvrpcpb.ScanLockRequest(start_key=at, max_version=oldest, limit=SCAN_BATCH_SIZE)
+        request = kvrpcpb.ScanLockRequest(start_key=at, max_version=oldest, limit=limit)
         try:
             route = await client.requests.find_route(at)
             answer = await client.requests.send_once(route, "scan_lock", request, until)

@@ -7,7 +7,7 @@ from dataclasses import asdict, replace
 from typing import Any
 
 from drillyard.health.causes.cause import Cause
-from drillyard.health.findings.finding import ClusterFinding
+from drillyard.health.findings.finding import ClusterFinding, Severity
 from drillyard.health.report import Problem, Report
 from drillyard.model.plurals import format_count
 
@@ -31,7 +31,7 @@ def split_findings(
     findings: Sequence[ClusterFinding], problem: Problem | None
 ) -> tuple[ClusterFinding | None, tuple[ClusterFinding, ...]]:
     """Return the finding that explains the failed health check, if there is one, and the other findings."""
-    if problem is None or not findings:
+    if problem is None or not findings or findings[0].severity is not Severity.CRITICAL:
         return None, tuple(findings)
     main = next((finding for finding in findings if finding.cause == cause_name(problem)), findings[0])
     return main, tuple(finding for finding in findings if finding is not main)

@@ -123,7 +123,7 @@ class OpenIncidents:
         incidents.
         """
         at = observation.at
-        findings = {finding.key: finding for finding in collect_findings(observation)}
+        findings = {finding.key: finding for finding in find_symptoms(observation)}
         present = {"", *(member.name for member in observation.started.members)}
         cleared = {
             *checked_incident_keys(observation),
@@ -162,16 +162,16 @@ def _is_due_to_restart(finding: Finding, observation: Observation) -> bool:
     return bool(late) and late <= find_restarting_members(observation)
 
 
-# ---- Findings in a single observation ----
+# ---- Symptoms in a single observation ----
 
 
-def collect_findings(observation: Observation) -> Iterable[Finding]:
+def find_symptoms(observation: Observation) -> Iterable[Finding]:
     for member in observation.started.members:
-        yield from _member_findings(observation, member)
-    yield from _pd_findings(observation)
-    yield from _store_findings(observation)
-    yield from _region_findings(observation)
-    yield from _write_findings(observation)
+        yield from _member_symptoms(observation, member)
+    yield from _pd_symptoms(observation)
+    yield from _store_symptoms(observation)
+    yield from _region_symptoms(observation)
+    yield from _write_symptoms(observation)
 
 
 def checked_incident_keys(observation: Observation) -> Iterable[str]:
@@ -204,24 +204,24 @@ def _health_probe_for(member: DeployedMember) -> Probe:
     return Probe.PD_SELF if member.role is Role.PD else Probe.STORE_SELF
 
 
-def _member_findings(observation: Observation, member: DeployedMember) -> Iterable[Finding]:
+def _member_symptoms(observation: Observation, member: DeployedMember) -> Iterable[Finding]:
     process = observation.answer(Probe.PROCESS, member.name, DeployedMember)
     if process is not None and not process.is_waiting and (not process.running or process.paused):
         # Drill files use the same alert text, so that the wording does not reveal which drill is running.
         yield Finding(_down_symptom(member), f"{member.name} is not serving requests", member.name, is_certain=True)
         return
     asked = observation.reading(_health_probe_for(member), member.name)
-    if asked is not None and asked.failure is not None:
+    if asked is not None and asked.failure is not None and not (process and process.unreachable):
         yield Finding(_down_symptom(member), f"{member.name} is not responding", member.name)
 
 
-def _pd_findings(observation: Observation) -> Iterable[Finding]:
+def _pd_symptoms(observation: Observation) -> Iterable[Finding]:
     asked = observation.cluster_reading(Probe.TIMESTAMPS)
     if asked is not None and asked.failure is not None:
         yield Finding(Symptom.PD_UNAVAILABLE, "PD is not issuing timestamps")
 
 
-def _store_findings(observation: Observation) -> Iterable[Finding]:
+def _store_symptoms(observation: Observation) -> Iterable[Finding]:
     reading = observation.cluster_reading(Probe.STORES)
     if reading is not None and reading.failure is not None:
         yield Finding(Symptom.BLIND, "cannot get the store list from PD")
@@ -234,7 +234,7 @@ def _store_findings(observation: Observation) -> Iterable[Finding]:
             yield Finding(Symptom.LOW_SPACE, f"{name} is low on space", name)
 
 
-def _region_findings(observation: Observation) -> Iterable[Finding]:
+def _region_symptoms(observation: Observation) -> Iterable[Finding]:
     counts = [observation.cluster_answer(probe, ObservedCount) for probe in REGION_CHECKS]
     short = max((seen.count for seen in counts if seen is not None), default=0)
     if short:
@@ -246,7 +246,7 @@ def _region_findings(observation: Observation) -> Iterable[Finding]:
         yield Finding(Symptom.UNDER_REPLICATED, "replicas are behind their leaders")
 
 
-def _write_findings(observation: Observation) -> Iterable[Finding]:
+def _write_symptoms(observation: Observation) -> Iterable[Finding]:
     writes = observation.readings_for(Probe.DATA_PATH, Probe.LEADER_WRITE)
     request = "write" if observation.started.may_write else "read"
     if failed_writes(observation):

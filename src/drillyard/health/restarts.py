@@ -1,4 +1,4 @@
-"""Recognises members that are being restarted in an orderly way, so that a rolling restart opens no incident.
+"""Recognises members that are being restarted in an orderly way, so that a rolling restart raises no alert.
 
 On a cluster that Drillyard manages, the journal records each restart. An attached cluster has no such record. There,
 the sign for a store is that its leaders were evicted first. PD members give no sign, so one of them may be down briefly
@@ -13,15 +13,17 @@ from drillyard.model.topology import Role, quorum
 
 RESTART_S = 120.0  # time for a member to come back, and again for its replicas to catch up
 UNANNOUNCED_PD_RESTART_S = 30.0
+ROLLING_RESTART_LOCK = "rolling-restart.lock"  # in the cluster's directory; held by `restart --rolling`
 
 
-def find_restarting_members(seen: Observation) -> set[str]:
+def find_restarting_members(seen: Observation, *, is_watching: bool = True) -> set[str]:
     """Return the members that are restarting or have just restarted.
 
-    A restart is orderly only if one member of a role is down at a time, and the others can form a quorum.
+    A restart is orderly only if one member of a role is down at a time, and the others can form a quorum. A single
+    observation does not show how long an attached PD member has been down, so that is excused only if `is_watching`.
     """
     processes, found = seen.answers(Probe.PROCESS, DeployedMember), set[str]()
-    for role in Role:
+    for role in Role if is_watching or not any(one.is_attached for one in processes.values()) else (Role.TIKV,):
         members = [member for member in seen.started.members_with_role(role) if member.name in processes]
         down = sum(not processes[member.name].running or processes[member.name].paused for member in members)
         if down <= 1 and len(members) > quorum(len(members)):

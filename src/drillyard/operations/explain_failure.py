@@ -27,6 +27,7 @@ from drillyard.health.report import (
     format_time_of_day,
     member_state_name,
 )
+from drillyard.health.restarts import find_restarting_members
 from drillyard.model.deployment import Deployment, LogTail, format_name_option
 from drillyard.model.member import DeployedMember
 from drillyard.model.observation import Probe, Reading
@@ -74,6 +75,7 @@ async def explain(cluster: ClusterAccess, picture: ClusterStatus, pace: WaitTimi
         is_down=is_down,
         is_log_telling=culprit is None or _log_is_relevant(culprit),
         other_causes=other_causes,
+        restarting=() if is_secret else tuple(sorted(find_restarting_members(picture.observation, is_watching=False))),
     )
 
 

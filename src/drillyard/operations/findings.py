@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 
 from drillyard.access import ClusterAccess
 from drillyard.health.causes.exit_diagnosis import find_rejected_store_id
@@ -12,6 +13,7 @@ from drillyard.health.findings.finding import ClusterFinding
 from drillyard.health.findings.rules import find_all
 from drillyard.health.findings.survey import Survey, SurveyedHost, SurveyedMember
 from drillyard.health.report import Problem
+from drillyard.health.restarts import RESTART_S, ROLLING_RESTART_LOCK
 from drillyard.model.deployment import TidbPresence, format_name_option
 from drillyard.model.member import DeployedMember
 from drillyard.model.topology import Role
@@ -19,6 +21,7 @@ from drillyard.operations.explain_failure import fetch_log_tails
 from drillyard.operations.host_status import hosts_down
 from drillyard.runtimes.data_dirs import list_data_dirs
 from drillyard.runtimes.trial_lock import is_in_trial
+from drillyard.system.locks import is_held
 
 # With these causes, whatever responds at the members' addresses may not be this cluster.
 NOT_SURVEYED = ("foreign-cluster", "addresses-unreachable")
@@ -40,17 +43,28 @@ async def survey_cluster(cluster: ClusterAccess, problem: Problem | None) -> Sur
 
     deployment = cluster.deployment
     causes = (problem.cause, *problem.other_causes) if problem and problem.cause else ()
-    scheme = "https" if any(member.tls_paths for member in deployment.topology.members) else "http"
+    tls_paths = next((member.tls_paths for member in deployment.topology.members if member.tls_paths), ())
+    if deployment.address_map:
+        await cluster.connect()
 
     async def describe(member: DeployedMember) -> SurveyedMember:
-        url = f"{scheme}://{member.status_address or member.address}"
-        host = await _inspect_host(cluster, member) if problem and not member.is_attached else SurveyedHost()
+        http_address = member.status_address or member.address
+        if deployment.address_map:  # other routes, such as port forwards, end with this command
+            http_address = cluster.resolve_address(http_address)
         return SurveyedMember(
-            member.name, member.role, member.address, url, member.running and not member.paused, host=host
+            member.name,
+            member.role,
+            member.address,
+            url=f"{'https' if tls_paths else 'http'}://{http_address}",
+            is_active=member.running and not member.paused,
+            is_restarting=problem is not None and member.name in problem.restarting,
+            tls_paths=tls_paths,
+            host=await _inspect_host(cluster, member) if problem and not member.is_attached else SurveyedHost(),
         )
 
     known = Survey(
         members=tuple(await asyncio.gather(*map(describe, deployment.members))),
+        have_checks_passed=problem is None,
         failed_check=problem.gate if problem else "",
         check_causes=causes,
         is_attached=deployment.is_attached,
@@ -60,7 +74,23 @@ async def survey_cluster(cluster: ClusterAccess, problem: Problem | None) -> Sur
     if not deployment.is_up or deployment.is_foreign or any(cause.name in NOT_SURVEYED for cause in causes):
         return known
     await cluster.connect()
-    return await take_survey(DirectSource(cluster), known)
+    return _mark_rolling_restart(cluster, await take_survey(DirectSource(cluster), known))
+
+
+def _mark_rolling_restart(cluster: ClusterAccess, survey: Survey) -> Survey:
+    """Mark the running members that a rolling restart is working on."""
+    deployment = cluster.deployment
+    if deployment.is_attached:
+        evicted = [one for one in survey.stores if one.store.is_evicted and one.is_up]
+        recent = {one.name for one in deployment.members if cluster.clock.now() - one.began_at < RESTART_S}
+        current = [one for one in evicted if len(evicted) == 1 and (one.store.leaders or one.name in recent)]
+    elif is_held(deployment.directory / ROLLING_RESTART_LOCK):
+        current = [one for one in survey.members if one.is_active]  # handing over leadership involves them all
+        survey = replace(survey, is_pd_unread=False)
+    else:
+        return survey
+    members = (replace(one, is_restarting=True) if one in current else one for one in survey.members)
+    return replace(survey, members=tuple(members))
 
 
 async def _inspect_host(cluster: ClusterAccess, member: DeployedMember) -> SurveyedHost:

@@ -8,15 +8,16 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Collection
 from contextlib import suppress
 from dataclasses import replace
 
 from drillyard.access import ClusterAccess
 from drillyard.errors import DrillyardError
 from drillyard.health.facts import WaitTiming
-from drillyard.health.incidents import IncidentEvent
+from drillyard.health.incidents import IncidentChange, IncidentEvent
 from drillyard.health.report import ClusterStatus, Problem, ReportOutcome, agreed_pd_leader
+from drillyard.health.restarts import find_restarting_members
 from drillyard.model.topology import Role
 from drillyard.operations.explain_failure import explain
 from drillyard.operations.findings import collect_findings
@@ -26,6 +27,7 @@ from drillyard.watch.watcher import Health, Watcher
 
 BASE_INTERVAL_S, INTERVAL_PER_STORE_S = 10.0, 0.25
 EARLY_FRACTION = 0.25  # the part of the interval that must pass before a survey is brought forward
+CONFIRM_AFTER_S = 3.0  # a new finding must be seen twice, this far apart, unless it explains a failed check
 SETTLE_S = 2.0  # how long a result of the health checks must last before it is diagnosed
 
 
@@ -78,7 +80,7 @@ class FindingsPoller:
                         yield self._latest
                 status = watcher.latest_status
                 if survey is None and status is not None and self._start_if_due(status):
-                    survey = asyncio.create_task(self._survey(status))
+                    survey = asyncio.create_task(self._confirmed_survey(watcher, status))
         finally:
             if survey is not None:
                 survey.cancel()
@@ -90,13 +92,23 @@ class FindingsPoller:
         stores = len(status.deployment.members_with_role(Role.TIKV))
         return self._schedule.start_if_due(self._cluster.clock.monotonic(), stores, failure)
 
-    async def _survey(self, status: ClusterStatus) -> FindingsUpdate:
+    async def _confirmed_survey(self, watcher: Watcher, status: ClusterStatus) -> FindingsUpdate:
+        first = await self._survey(status)
+        opened = [event.tracked for event in first.events if event.change is IncidentChange.OPENED]
+        if not opened or any(tracked.explains_failure for tracked in opened):
+            return first
+        await asyncio.sleep(CONFIRM_AFTER_S)
+        return await self._survey(watcher.latest_status or status, {tracked.name for tracked in first.open})
+
+    async def _survey(self, status: ClusterStatus, confirmed: Collection[str] | None = None) -> FindingsUpdate:
         if is_in_trial(status.deployment.directory):
             return FindingsUpdate(self._cluster.clock.now())
         problem = await explain_current_state(self._cluster, status)
         findings = await collect_findings(self._cluster, problem)
         has_pd_leader = bool(agreed_pd_leader(status.observation))
-        return track_findings(self._latest, self._cluster.clock.now(), findings, problem, has_pd_leader=has_pd_leader)
+        return track_findings(
+            self._latest, self._cluster.clock.now(), findings, problem, has_pd_leader=has_pd_leader, confirmed=confirmed
+        )
 
 
 async def explain_current_state(cluster: ClusterAccess, status: ClusterStatus) -> Problem | None:
@@ -106,4 +118,5 @@ async def explain_current_state(cluster: ClusterAccess, status: ClusterStatus) -
     seen = status.observation
     # A member that exited earlier and was restarted is not a cause.
     now = replace(seen, started=replace(seen.started, since=seen.at))
-    return await explain(cluster, replace(status, observation=now), WaitTiming(), ReportOutcome.NOT_READY)
+    problem = await explain(cluster, replace(status, observation=now), WaitTiming(), ReportOutcome.NOT_READY)
+    return replace(problem, restarting=tuple(sorted(find_restarting_members(seen))))

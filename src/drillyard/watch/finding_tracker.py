@@ -6,9 +6,10 @@ subjects is tracked separately, so one store's alert is unaffected when another 
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 
+from drillyard.health.findings.coverage import NOT_SURVEYED
 from drillyard.health.findings.finding import ClusterFinding, Severity
 from drillyard.health.incidents import IncidentChange
 from drillyard.health.report import Problem
@@ -75,11 +76,12 @@ def track_findings(
     problem: Problem | None,
     *,
     has_pd_leader: bool,
+    confirmed: Collection[str] | None = None,
 ) -> FindingsUpdate:
-    """Apply the result of a survey.
+    """Apply the result of a survey. If `confirmed` is given, only findings with these names can open.
 
-    The cause of a failed check clears as soon as all checks pass. Other findings never clear while PD has no leader,
-    because most rules lack their data then.
+    The cause of a failed check clears as soon as all checks pass. Other findings never clear while PD has no leader
+    or their subject cannot be read, because most rules lack their data then.
     """
     known = {tracked.key: tracked for tracked in before.open}
     current: list[TrackedFinding] = []
@@ -92,12 +94,16 @@ def track_findings(
                 seen = replace(
                     seen, first=earlier.first, explains_failure=explains_failure and earlier.explains_failure
                 )
+            elif confirmed is not None and seen.name not in confirmed:
+                continue
             else:
                 opened.setdefault(seen.key, FindingEvent(IncidentChange.OPENED, seen))
             current.append(seen)
     events, present = list(opened.values()), {tracked.key for tracked in current}
+    unread = {tracked.subject for tracked in current if tracked.finding.cause == NOT_SURVEYED}
     for absent in (tracked for key, tracked in known.items() if key not in present):
-        misses = absent.misses + (has_pd_leader or absent.explains_failure)
+        was_checked = has_pd_leader and unread.isdisjoint(("", absent.subject))
+        misses = absent.misses + (was_checked or absent.explains_failure)
         if misses >= CLEAR_AFTER or (absent.explains_failure and problem is None):
             events.append(FindingEvent(IncidentChange.CLOSED, replace(absent, last=at)))
         else:

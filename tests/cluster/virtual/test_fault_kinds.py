@@ -8,6 +8,7 @@ from drillyard.faults import inject
 from drillyard.faults.fault import Fault, FaultRefused
 from drillyard.model.topology import Profile, Topology
 from drillyard.operations.host_status import memory_limit_of
+from drillyard.operations.survey import direct
 from drillyard.operations.up import verify
 from tests.support.current_findings import current_findings
 from tests.support.pd_steps import PDS, leader, log_of, timestamp
@@ -145,5 +146,18 @@ def test_warnings_distinguish_similar_faults(virtual_cluster):
                 assert [one.cause for one in await current_findings(cluster)] == [name]
             assert await is_ready(cluster)
             assert await current_findings(cluster) == ()
+
+    virtual_cluster(steps)
+
+
+def test_a_large_cluster_is_scanned_for_locks_only_in_suspect_regions(virtual_cluster, monkeypatch):
+    monkeypatch.setattr(direct, "MAX_LOCK_SCAN_REGIONS", 0)
+
+    async def steps(cluster):
+        async with inject.temporary_fault(cluster, Fault("batch", "usertable:", {"ttl_s": 20}), force=True):
+            await asyncio.sleep(16)
+            source, regions = direct.DirectSource(cluster), [one["id"] for one in await cluster.pd.regions(16)]
+            assert await source.transactions([]) == ()
+            assert [one.is_renewed for one in await source.transactions(regions)] == [True]
 
     virtual_cluster(steps)

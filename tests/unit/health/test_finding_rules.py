@@ -112,6 +112,12 @@ CASES = {  # rule -> (a survey that triggers it, a similar one that does not)
     "hung_store_disk": pair(lambda score: survey(SILENT, f"{metrics.SLOW_SCORE} {score}"), 100, 1),
     "slow_pd_disk": (survey(pd_s=8, failed_check="timestamps"), survey(pd_s=8)),
     "repair_off": pair(lambda limit: survey(config={"schedule.replica-schedule-limit": limit}), 0, 1),
+    "repair_postponed": pair(lambda time: survey(config={"schedule.max-store-down-time": time}), "999h0m0s", "2h0m0s"),
+    "repair_throttled": pair(
+        lambda n: survey(config={f"schedule.store-limit.{i}.add-peer": 0.01 for i in range(5)}, short_regions=n), 3, 0
+    ),
+    "queued_writes": pages(f'{metrics.LOCK_QUEUE}{{type="waiters"}}', 500, 5),
+    "not_surveyed": pair(lambda passed: survey(member={"is_unread": True}, have_checks_passed=passed), True, False),
     "no_store_fits": pair(lambda zones: survey(SILENT, config=ISOLATED, zones=zones), "aabc", "abca"),
     "labels_ignored": (survey(zones="aabc"), survey(zones="abcd")),
     "leaders_evicted": (survey({"is_evicted": True}), survey({"is_evicted": True, **SILENT})),
@@ -179,6 +185,61 @@ def test_a_member_that_is_down_is_not_hidden_by_other_findings():
 def test_other_signs_of_the_same_causes():
     assert found(survey(config={"schedule.enable-make-up-replica": "false"})) == [("repair-off",)]
     assert found(survey(page=f"{metrics.DISCARD_RATIO} 5")) == [("write-stall", "tikv3")]
+
+
+@pytest.mark.parametrize(
+    ("page", "cause"),
+    [
+        (f"{metrics.ENGINE_STALL} 5000", "write-stall"),
+        (took(metrics.COMMAND_LATENCY, 1, labels='{type="raw_get"}'), "slow-requests"),
+        (took(metrics.COMMAND_LATENCY, 1, labels='{type="scan"}'), None),
+        (took(metrics.COPROCESSOR_WAIT, 1, labels='{req="select",type="all"}'), "store-overloaded"),
+        (took(metrics.LATCH_WAIT, 2, labels='{type="prewrite"}'), "hot-key"),
+        (f'{metrics.THREAD_CPU}{{name="raftstore_1_0"}} 1.9', "store-overloaded"),
+        (f'{metrics.THREAD_CPU}{{name="raftstore_1_0"}} 1.9\n{metrics.THREAD_CPU}{{name="raftstore_1_1"}} 0.2', None),
+    ],
+)
+def test_signs_of_overload(page, cause):
+    assert [finding.cause for finding in find_all(survey(page=page))] == ([cause] if cause else [])
+
+
+def test_paused_checkers():
+    assert found(survey(paused_checkers=("rule", "merge"), small_regions=50)) == [("repair-off",), ("merge-off",)]
+
+
+def test_deliberate_layouts_give_no_finding():
+    distant = survey({"leaders": 0}, member={"round_trips_s": {"tikv0": 0.3, "tikv1": 0.3}})
+    assert found(distant) == [("link-slow", "tikv3")]
+    assert found(replace(distant, placement_rules=({"role": "follower"},))) == []
+    assert found(survey(zones="aabc", placement_rules=({"location_labels": ["zone"]},))) == []
+    assert found(survey(FILLING, f'{metrics.ESTIMATED_KEYS}{{cf="write"}} 0', gc_age_s=math.inf)) == []
+
+
+def test_risks_that_affect_no_client_yet_are_warnings():
+    lone_lock = survey(transactions=(SurveyedTransaction(300, 315, is_renewed=False),))
+    for surveyed in (locked(55, True), lone_lock, survey(page=f'{metrics.LEVEL_FILES}{{level="0"}} 18')):
+        assert [finding.severity for finding in find_all(surveyed)] == [Severity.WARNING]
+
+
+def test_a_restart_excuses_only_its_own_member_and_symptoms():
+    def during_restart(*cause):
+        return found(survey({"is_evicted": True}, member={"is_restarting": True}, check_causes=(failed(*cause),)))
+
+    assert during_restart("store-down", "tikv3") == []
+    assert during_restart("store-down", "tikv0") == [("store-down", "tikv0")]
+    assert during_restart("bad-config", "tikv3") == [("bad-config", "tikv3")]
+
+
+def test_a_store_does_not_explain_a_failure_of_pd():
+    surveyed = survey({"slow_score": 99}, failed_check="timestamps", check_causes=(failed("pd-no-leader"),))
+    assert found(surveyed) == [("pd-no-leader",), ("slow-disk", "tikv3")]
+
+
+@pytest.mark.parametrize("name", sorted(CASES.keys() - {"host_down"}))
+def test_evidence_commands_pass_the_certificates(name):
+    faulty, paths = CASES[name][0], ("/my certs/ca", "/cert", "/key")
+    (finding,) = find_all(replace(faulty, members=tuple(replace(one, tls_paths=paths) for one in faulty.members)))
+    assert set(paths) <= set(shlex.split(finding.evidence, comments=True))
 
 
 def test_a_warning_never_replaces_a_failed_check():

@@ -6,7 +6,7 @@ from itertools import permutations
 import pytest
 
 from drillyard.health.checks import HealthCheck, evaluate_health
-from drillyard.health.incidents import collect_findings
+from drillyard.health.incidents import find_symptoms
 from drillyard.health.survivability import compute_survivability
 from drillyard.model.observation import (
     ObservedDataPath,
@@ -89,7 +89,7 @@ def test_checks_tolerance_and_incidents(changes, gate, pd, tikv, critical):
     assert (found.pd.may_fail, found.tikv.may_fail) == (pd, tikv)
     assert [loss.member for loss in (*found.pd.critical, *found.tikv.critical)] == critical.split()
     assert all(margin.unknown for margin in (found.pd, found.tikv) if margin.may_fail is None)
-    assert ("writes-fail" in [finding.key for finding in collect_findings(seen)]) == (gate is DATA_PATH)
+    assert ("writes-fail" in [finding.key for finding in find_symptoms(seen)]) == (gate is DATA_PATH)
 
 
 def test_partitioned_stores_have_no_quorum():

@@ -62,6 +62,10 @@ def test_a_warning_does_not_clear_without_a_pd_leader():
     assert track([SLOW], *[[SILENT]] * 5, has_pd_leader=False)[-1].findings == (SILENT, SLOW)
 
 
+def test_a_finding_does_not_clear_while_its_member_cannot_be_read():
+    assert SLOW in track([SLOW], *[[replace(SLOW, cause="not-surveyed")]] * 5)[-1].findings
+
+
 def test_a_finding_that_gets_worse_is_not_reported_as_cleared():
     updates = track([SLOW], *[[replace(SLOW, severity=Severity.CRITICAL)]] * 3)
     assert [line.partition(":")[0] for line in lines(updates)] == ["warning", "critical"]

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Iterator
 
 from drillyard.health.findings import metrics
+from drillyard.health.findings.overload import is_under_pressure
 from drillyard.health.findings.rule import (
     Match,
     format_duration,
@@ -13,11 +13,12 @@ from drillyard.health.findings.rule import (
     names_of,
     rule,
 )
-from drillyard.health.findings.survey import Survey, SurveyedMember
+from drillyard.health.findings.survey import Survey, SurveyedMember, SurveyedTransaction
 
 OLD_TRANSACTION_S = 15
 RENEWED_FOR_S = 30  # every 10 s, a live client extends its TTL to 20 s ahead
 MIN_CONFLICTS, CONFLICT_SHARE = 5, 0.3
+MAX_LOCK_WAITERS, SLOW_LATCH_S = 100, 1.0
 MAX_RESOLVED_TS_GAP_S = 600
 
 
@@ -26,8 +27,8 @@ def _jobs_failing_with(survey: Survey, text: str) -> tuple[str, ...]:
 
 
 def _scan_locks_command(survey: Survey) -> str:
-    address = next((store.address for store in survey.stores if store.is_active), "")
-    return f"tikv-ctl --host {shlex.quote(address)} scan --from z --limit 100 --show-cf lock"
+    store = max(survey.stores, key=lambda one: one.is_active, default=SurveyedMember(""))
+    return store.tikv_ctl("scan --from z --limit 100 --show-cf lock")
 
 
 @rule("entry-too-large", "a write exceeds raftstore.raft-entry-max-size", ("hot-key",))
@@ -64,18 +65,46 @@ def hot_key(survey: Survey) -> Iterator[Match]:
         )
 
 
+def _has_queued_writes(store: SurveyedMember) -> bool:
+    """On a slow store, writes wait for each other without any key being hot."""
+    waiters, wait_s = store.metrics.highest(metrics.LOCK_QUEUE), store.metrics.mean_s(metrics.LATCH_WAIT)
+    return (waiters > MAX_LOCK_WAITERS or wait_s > SLOW_LATCH_S) and not is_under_pressure(store)
+
+
+@rule(
+    "hot-key",
+    f"over {MAX_LOCK_WAITERS} requests wait for locks on a store, or prewrites wait {SLOW_LATCH_S:g} s for latches",
+)
+def queued_writes(survey: Survey) -> Iterator[Match]:
+    if stores := [store for store in survey.stores if _has_queued_writes(store) and not _has_many_conflicts(store)]:
+        yield Match(
+            (),
+            f"transactions queue for the same keys on {list_briefly(names_of(stores))}",
+            stores[0].metrics_command("-E 'lock_wait_queue_entries|latch_wait'"),
+            "ask the application's owner to spread the writes over more keys, or to shorten its transactions",
+        )
+
+
+def _is_alive(transaction: SurveyedTransaction) -> bool:
+    """A lone lock has no other TTL to compare with. Its client counts as alive if it is old and still expires soon."""
+    left_s = transaction.ttl_s - transaction.age_s
+    return left_s > 0 and (transaction.is_renewed or left_s <= RENEWED_FOR_S < transaction.age_s / 2)
+
+
 @rule(
     "long-transaction",
-    f"a transaction has held locks for {OLD_TRANSACTION_S} s, and has extended their TTL",
+    f"a transaction has held locks for {OLD_TRANSACTION_S} s, and keeps them from expiring",
     ("hot-key", "resolved-ts-stuck"),
 )
 def long_transaction(survey: Survey) -> Iterator[Match]:
-    if ages := [one.age_s for one in survey.transactions if one.is_renewed and one.ttl_s > one.age_s]:
+    if ages := [one.age_s for one in survey.transactions if _is_alive(one)]:
+        is_blocking = any(_has_many_conflicts(store) or _has_queued_writes(store) for store in survey.stores)
         yield Match(
             (),
-            f"a transaction has held locks for {max(ages):.0f} s and has extended its TTL",
+            f"a transaction has held locks for {max(ages):.0f} s, and its client appears to be alive",
             _scan_locks_command(survey),
             f"wait for it to commit; {survey.act('locks')} shows its locks",
+            is_critical=is_blocking or any(job.failed for job in survey.jobs),
         )
 
 
@@ -99,17 +128,16 @@ def locks_left(survey: Survey) -> Iterator[Match]:
 
 @rule("resolved-ts-stuck", f"a region's resolved timestamp is over {MAX_RESOLVED_TS_GAP_S // 60} minutes old")
 def resolved_ts_stuck(survey: Survey) -> Iterator[Match]:
-    """Stores track this themselves, so it reveals old locks on clusters that are too large for a lock scan."""
     for store in sorted(survey.stores, key=lambda one: -one.metrics.highest(metrics.RESOLVED_TS_GAP))[:1]:
         gap_s = store.metrics.highest(metrics.RESOLVED_TS_GAP) / 1000
         if gap_s > MAX_RESOLVED_TS_GAP_S and (region := int(store.metrics.highest(metrics.RESOLVED_TS_REGION))):
             yield Match(
                 (),
                 f"the resolved timestamp of region {region} on {store.name} is {format_duration(gap_s)} old",
-                f"tikv-ctl --host {shlex.quote(store.address)} get-region-read-progress -r {region}",
+                store.tikv_ctl(f"get-region-read-progress -r {region}"),
                 "look for an old lock in this region, and ask the owner of its key whether the transaction still runs",
                 is_critical=False,
             )
 
 
-RULES = (entry_too_large, hot_key, long_transaction, locks_left, resolved_ts_stuck)
+RULES = (entry_too_large, hot_key, queued_writes, long_transaction, locks_left, resolved_ts_stuck)

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import re
-import shlex
 from collections import Counter
 from collections.abc import Iterator, Mapping
+from itertools import pairwise
 from statistics import median
 
 from drillyard.health.checks import CLOCK_SKEW_S
@@ -56,7 +56,7 @@ def clock_drift(survey: Survey) -> Iterator[Match]:
         yield Match(
             names_of(off),
             list_briefly(f"{name}'s clock is off by {offsets[name] - usual:+.0f} s" for name in names_of(off)),
-            f"curl -si {shlex.quote(f'{off[0].url}/status')} | grep -i ^date",
+            f"{off[0].curl('/status', '-si')} | grep -i ^date",
             "check NTP on the host (`chronyc tracking`), and let it correct the clock gradually",
             is_critical=False,
         )
@@ -81,8 +81,9 @@ def versions_differ(survey: Survey) -> Iterator[Match]:
 
 @rule("settings-differ", "members of the same role differ in a setting other than an address, path or hardware size")
 def settings_differ(survey: Survey) -> Iterator[Match]:
-    store_settings = {name for store in survey.stores for name in store.settings}
-    comparable = sorted(name for name in store_settings if not _MEMBER_SPECIFIC.search(name))
+    pairs = pairwise(store.settings for store in survey.stores if store.settings)
+    unequal = {name for one, other in pairs for name, value in one.items() if other.get(name) != value}
+    comparable = sorted(name for name in unequal if not _MEMBER_SPECIFIC.search(name))
     for members, names in ((survey.pds, _PD_MEMBER_SETTINGS), (survey.stores, comparable)):
         subjects, texts = set[str](), []
         for name in names:
@@ -98,8 +99,8 @@ def settings_differ(survey: Survey) -> Iterator[Match]:
 
 def _config_command(member: SurveyedMember) -> str:
     if member.role is Role.PD:
-        return f"curl -s -H 'PD-Allow-follower-handle: true' {shlex.quote(f'{member.url}/pd/api/v1/config')}"
-    return f"curl -s {shlex.quote(f'{member.url}/config')}"
+        return member.curl("/pd/api/v1/config", "-s -H 'PD-Allow-follower-handle: true'")
+    return member.curl("/config")
 
 
 RULES = (timestamps_ahead, clock_drift, versions_differ, settings_differ)

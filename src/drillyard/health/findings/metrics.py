@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
 from drillyard.health.metric_scrapes import parse_samples
@@ -14,6 +14,13 @@ APPLY_LOG = "tikv_raftstore_apply_log_duration_seconds"
 STORAGE_LATENCY = "tikv_storage_engine_async_request_duration_seconds"
 STORAGE_RESULTS = "tikv_storage_engine_async_request_total"
 COMMAND_STAGES = "tikv_scheduler_stage_total"
+COMMAND_LATENCY = "tikv_scheduler_command_duration_seconds"
+LATCH_WAIT = "tikv_scheduler_latch_wait_duration_seconds"
+COPROCESSOR_WAIT = "tikv_coprocessor_request_wait_seconds"
+LOCK_QUEUE = "tikv_lock_wait_queue_entries_gauge_vec"
+THREAD_CPU = "tikv_thread_cpu_seconds_total"
+ENGINE_STALL = "tikv_engine_stall_micro_seconds"
+ESTIMATED_KEYS = "tikv_engine_estimate_num_keys"
 PENDING_COMMANDS = "tikv_scheduler_contex_total"
 TOO_BUSY = "tikv_scheduler_too_busy_total"
 QUOTA_DELAY = "tikv_txn_command_throttle_time_total"
@@ -41,7 +48,12 @@ _SERIES_BY_FAMILY = {  # family -> a label that its relevant series have
     **dict.fromkeys((CHANNEL_FULL, CRITICAL_ERRORS, PENDING_TASKS, RESOLVED_TS_GAP, RESOLVED_TS_REGION), ""),
     **dict.fromkeys((SLOW_SCORE, MEMORY, MEMORY_QUOTA, OPEN_FILES, MAX_OPEN_FILES), ""),
     **dict.fromkeys((WAL_FSYNC, ETCD_SIZE, ETCD_QUOTA, IS_ETCD_LEADER), ""),
-    DISCARD_RATIO: "",
+    **dict.fromkeys((DISCARD_RATIO, ENGINE_STALL, THREAD_CPU), ""),
+    COMMAND_LATENCY: 'get"',  # point reads; a scan can be slow simply because it is long
+    LATCH_WAIT: PREWRITE,
+    COPROCESSOR_WAIT: 'type="all"',
+    LOCK_QUEUE: 'type="waiters"',
+    ESTIMATED_KEYS: 'cf="write"',  # only transactions use this column family
     STORAGE_LATENCY: WRITE,
     STORAGE_RESULTS: TOO_LARGE,
     COMMAND_STAGES: PREWRITE,
@@ -51,19 +63,30 @@ _ERROR_COUNTERS = {
     TOO_BUSY: "",
     QUOTA_DELAY: "",
     CHANNEL_FULL: "",
+    ENGINE_STALL: "",
     STORAGE_RESULTS: TOO_LARGE,
     COMMAND_STAGES: CONFLICTED,
 }
-_HISTOGRAMS = (APPEND_LOG, APPLY_LOG, STORAGE_LATENCY)
+_HISTOGRAMS = (APPEND_LOG, APPLY_LOG, STORAGE_LATENCY, COMMAND_LATENCY, LATCH_WAIT, COPROCESSOR_WAIT)
 _UPPER_BOUND = re.compile(r'\ble="([\d.]+)"')
 
 Samples = Mapping[str, Mapping[str, float]]  # metric name -> labels -> value
 
 
 def select_relevant_lines(page: bytes) -> str:
-    """Cut a metrics page down to the families that the rules read. A real store's page has about 10,000 lines."""
-    families = (one for one in page.split(b"# TYPE ") if one[: one.find(b" ")].decode("latin-1") in _SERIES_BY_FAMILY)
-    return b"".join(families).decode(errors="replace")
+    """Cut a metrics page down to the series that the rules read. A real store's page has about 10,000 lines."""
+    lines: list[bytes] = []
+    for family in page.split(b"# TYPE "):
+        if (label := _SERIES_BY_FAMILY.get(family[: family.find(b" ")].decode("latin-1"))) is not None:
+            lines += _find_lines(family, label.encode()) if label else [family]
+    return b"".join(lines).decode(errors="replace")
+
+
+def _find_lines(text: bytes, wanted: bytes) -> Iterator[bytes]:
+    end = 0
+    while (at := text.find(wanted, end)) >= 0:
+        end = text.find(b"\n", at) + 1 or len(text)
+        yield text[text.rfind(b"\n", 0, at) + 1 : end]
 
 
 def parse_metrics(text: str) -> Samples:
@@ -87,9 +110,11 @@ def has_ever_struggled(samples: Samples) -> bool:
 
 
 def has_slow_samples(samples: Samples, histogram: str, limit_s: float) -> bool:
-    buckets = samples.get(f"{histogram}_bucket", {}).items()
-    fast = (count for labels, count in buckets if (bound := _UPPER_BOUND.search(labels)) and float(bound[1]) <= limit_s)
-    return sum(_values(samples, f"{histogram}_count")) > max(fast, default=0)
+    fast: dict[str, float] = defaultdict(float)  # upper bound -> samples of all series
+    for labels, count in samples.get(f"{histogram}_bucket", {}).items():
+        if (bound := _UPPER_BOUND.search(labels)) and float(bound[1]) <= limit_s:
+            fast[bound[1]] += count
+    return sum(_values(samples, f"{histogram}_count")) > max(fast.values(), default=0)
 
 
 def _values(samples: Samples, name: str, label: str = "") -> list[float]:
@@ -109,6 +134,11 @@ class MetricWindow:
 
     def increase(self, name: str, label: str = "") -> float:
         return max(0.0, sum(_values(self.after, name, label)) - sum(_values(self.before, name, label)))
+
+    def mean_rate(self, name: str, label: str) -> float:
+        """Return the increase per second, averaged over the series that have the label."""
+        divisor = self.seconds * len(_values(self.after, name, label))
+        return self.increase(name, label) / divisor if divisor else 0.0
 
     def count(self, histogram: str) -> float:
         return self.increase(f"{histogram}_count")

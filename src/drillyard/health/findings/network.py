@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import shlex
 from collections import defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from statistics import median_low
 
 from drillyard.health.findings.rule import (
@@ -23,7 +22,15 @@ SLOW_LINK_S = 0.1
 
 
 def _ping_command(member: SurveyedMember) -> str:
-    return f"curl -s -o /dev/null -m 5 -w '%{{time_total}}' {shlex.quote(f'{member.url}/status')}"
+    return member.curl("/status", "-s -o /dev/null -m 5 -w '%{time_total}'")
+
+
+def _members_expected_nearby(survey: Survey) -> Sequence[SurveyedMember]:
+    """Leave out the members without leaders if placement rules set up a standby site, which may be far away."""
+    if not any(rule.get("role") in ("follower", "learner") for rule in survey.placement_rules):
+        return survey.members
+    leader = survey.pd_leader
+    return [one for one in survey.members if one.store.leaders or one.store.is_evicted or one is leader]
 
 
 def _round_trips_by_member(survey: Survey) -> Mapping[str, list[float]]:
@@ -75,7 +82,7 @@ def cut_from_pd(survey: Survey) -> Iterator[Match]:
 )
 def slow_between_members(survey: Survey) -> Iterator[Match]:
     best = {name: min(times) for name, times in _round_trips_by_member(survey).items() if len(times) > 1}
-    if slow := [member for member in survey.members if best.get(member.name, 0) > SLOW_LINK_S]:
+    if slow := [member for member in _members_expected_nearby(survey) if best.get(member.name, 0) > SLOW_LINK_S]:
         yield Match(
             names_of(slow),
             list_briefly(f"a round trip to {name} takes {format_duration(best[name])}" for name in names_of(slow)),
@@ -92,7 +99,9 @@ def slow_between_members(survey: Survey) -> Iterator[Match]:
 def slow_from_clients(survey: Survey) -> Iterator[Match]:
     times = {one.name: took_s for one in survey.members if (took_s := one.round_trips_s.get(CLIENTS)) is not None}
     usual_s = median_low(times.values() or [0.0])  # this machine may be far away, or busy
-    if slow := [member for member in survey.members if times.get(member.name, 0) > 2 * usual_s + SLOW_LINK_S]:
+    if slow := [
+        member for member in _members_expected_nearby(survey) if times.get(member.name, 0) > 2 * usual_s + SLOW_LINK_S
+    ]:
         yield Match(
             names_of(slow),
             list_briefly(

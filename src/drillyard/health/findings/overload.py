@@ -19,8 +19,10 @@ from drillyard.health.findings.survey import Survey, SurveyedMember
 STALL_SETTING, DEFAULT_STALL_FILES = "storage.flow-control.l0-files-threshold", 20
 HOT_RATIO, MIN_HOT_BYTES = 4, 16 << 10
 MAX_QUEUE = 1000
-SLOW_WRITE_S, MIN_WRITES = 0.25, 3
+SLOW_REQUEST_S, MIN_REQUESTS = 0.25, 3
 NEAR_LIMIT = 0.9
+THREAD_POOLS = ("raftstore_", "grpc_server_", "sched_worker_pool_", "store_writer_")  # prefixes of thread names
+REQUEST_KINDS = {"writes": metrics.STORAGE_LATENCY, "point reads": metrics.COMMAND_LATENCY}
 
 
 def _describe_overload(store: SurveyedMember) -> str:
@@ -32,33 +34,43 @@ def _describe_overload(store: SurveyedMember) -> str:
         f"has over {MAX_QUEUE} commands pending": window.highest(metrics.PENDING_COMMANDS) > MAX_QUEUE,
         f"has over {MAX_QUEUE} background tasks pending": window.highest(metrics.PENDING_TASKS) > MAX_QUEUE,
         "is slow to apply its Raft log": _is_slow(store, metrics.APPLY_LOG),
+        "keeps coprocessor requests waiting": _is_slow(store, metrics.COPROCESSOR_WAIT),
+        f"has a thread pool above {NEAR_LIMIT:.0%} CPU usage": any(
+            window.mean_rate(metrics.THREAD_CPU, f'name="{pool}') > NEAR_LIMIT for pool in THREAD_POOLS
+        ),
     }
     return next((f"{store.name} {text}" for text, is_seen in signs.items() if is_seen), "")
 
 
 def _is_slow(store: SurveyedMember, histogram: str) -> bool:
-    return store.metrics.count(histogram) >= MIN_WRITES and store.metrics.mean_s(histogram) > SLOW_WRITE_S
+    return store.metrics.count(histogram) >= MIN_REQUESTS and store.metrics.mean_s(histogram) > SLOW_REQUEST_S
+
+
+def _has_slow_requests(store: SurveyedMember) -> bool:
+    return any(_is_slow(store, histogram) for histogram in REQUEST_KINDS.values())
 
 
 def is_under_pressure(store: SurveyedMember) -> bool:
-    return bool(_describe_overload(store)) or _is_slow(store, metrics.STORAGE_LATENCY)
+    return bool(_describe_overload(store)) or _has_slow_requests(store)
 
 
-def _is_stalled(store: SurveyedMember) -> bool:
-    """Flow control holds the number of files near its limit, so a reading just below the limit counts too."""
+def _is_stalled(store: SurveyedMember, share_of_limit: float) -> bool:
     limit = store.settings.get(STALL_SETTING) or DEFAULT_STALL_FILES
-    return store.metrics.highest(metrics.LEVEL_FILES) >= NEAR_LIMIT * limit or any(
-        map(store.metrics.highest, (metrics.THROTTLED_FLOW, metrics.DISCARD_RATIO))
+    return (
+        store.metrics.highest(metrics.LEVEL_FILES) >= share_of_limit * limit
+        or store.metrics.increase(metrics.ENGINE_STALL) > 0
+        or any(map(store.metrics.highest, (metrics.THROTTLED_FLOW, metrics.DISCARD_RATIO)))
     )
 
 
 @rule(
     "write-stall",
-    f"flow control throttles a store, or its level-0 files reach {NEAR_LIMIT:.0%} of {STALL_SETTING}",
+    f"flow control or RocksDB throttles a store, or its level-0 files reach {NEAR_LIMIT:.0%} of {STALL_SETTING}",
     explains=(*UNRESPONSIVE, "hot-region", "hot-key"),
 )
 def write_stall(survey: Survey) -> Iterator[Match]:
-    if stalled := [store for store in survey.stores if _is_stalled(store)]:
+    """Flow control holds the number of files near its limit, so a reading just below the limit counts too."""
+    if stalled := [store for store in survey.stores if _is_stalled(store, NEAR_LIMIT)]:
         files = max(store.metrics.highest(metrics.LEVEL_FILES) for store in stalled)
         yield Match(
             names_of(stalled),
@@ -66,6 +78,8 @@ def write_stall(survey: Survey) -> Iterator[Match]:
             stalled[0].metrics_command(metrics.LEVEL_FILES),
             "if the disks have bandwidth to spare, raise `rocksdb.rate-bytes-per-sec` or "
             "`rocksdb.max-background-jobs`; otherwise add stores",
+            is_critical=bool(survey.failed_check)
+            or any(_is_stalled(one, 1) or is_under_pressure(one) for one in stalled),
         )
 
 
@@ -91,29 +105,35 @@ def hot_region(survey: Survey) -> Iterator[Match]:
 
 
 @rule(
-    "store-overloaded", f"a store delays, rejects or drops requests, or has over {MAX_QUEUE} queued", ("slow-requests",)
+    "store-overloaded",
+    f"a store delays, rejects or drops requests, has over {MAX_QUEUE} queued, or has a saturated thread pool",
+    ("slow-requests",),
 )
 def store_overloaded(survey: Survey) -> Iterator[Match]:
     if busy := [store for store in survey.stores if _describe_overload(store)]:
         yield Match(
             names_of(busy),
             list_briefly(map(_describe_overload, busy)),
-            busy[0].metrics_command("-E 'throttle_time|too_busy|channel_full|contex_total|pending_task|apply_log'"),
+            busy[0].metrics_command(
+                "-E 'throttle_time|too_busy|channel_full|contex_total|pending_task|apply_log|request_wait|thread_cpu'"
+            ),
             f"find the source of the load (`{survey.pd_ctl('hot write')}`), and check the host's CPU usage",
-            is_critical=any(_is_slow(store, metrics.STORAGE_LATENCY) for store in busy),
+            is_critical=any(map(_has_slow_requests, busy)),
         )
 
 
-@rule("slow-requests", f"a store's writes take over {format_duration(SLOW_WRITE_S)} on average")
+@rule("slow-requests", f"a store's writes or point reads take over {format_duration(SLOW_REQUEST_S)} on average")
 def slow_requests(survey: Survey) -> Iterator[Match]:
-    if slow := [store for store in survey.stores if _is_slow(store, metrics.STORAGE_LATENCY)]:
-        worst_s = max(store.metrics.mean_s(metrics.STORAGE_LATENCY) for store in slow)
-        yield Match(
-            (),  # a leader waits for its followers, so the fault may be on any store
-            f"writes take up to {format_duration(worst_s)} on {list_briefly(names_of(slow))}",
-            slow[0].metrics_command(metrics.STORAGE_LATENCY),
-            "check the CPU, disks and network of these stores and of their followers",
-        )
+    for kind, histogram in REQUEST_KINDS.items():
+        if slow := [store for store in survey.stores if _is_slow(store, histogram)]:
+            worst_s = max(store.metrics.mean_s(histogram) for store in slow)
+            yield Match(
+                (),  # a leader waits for its followers, so the fault may be on any store
+                f"{kind} take up to {format_duration(worst_s)} on {list_briefly(names_of(slow))}",
+                slow[0].metrics_command(histogram),
+                "check the CPU, disks and network of these stores and of their followers",
+            )
+            return
 
 
 @rule("near-limit", f"a member uses over {NEAR_LIMIT:.0%} of its memory or open file limit")

@@ -6,17 +6,31 @@ from collections.abc import Iterator
 
 from drillyard.health.causes.cause import UNKNOWN
 from drillyard.health.checks import HealthCheck
-from drillyard.health.findings import applications, differences, disks, hosts, network, overload, scheduling, space
+from drillyard.health.findings import (
+    applications,
+    coverage,
+    differences,
+    disks,
+    hosts,
+    network,
+    overload,
+    scheduling,
+    space,
+)
 from drillyard.health.findings.finding import ClusterFinding, Severity
 from drillyard.health.findings.rule import Rule
 from drillyard.health.findings.survey import Survey
 
 RULES: tuple[Rule, ...] = tuple(
     rule
-    for topic in (hosts, space, network, disks, scheduling, overload, differences, applications)
+    for topic in (hosts, space, network, disks, scheduling, overload, differences, applications, coverage)
     for rule in topic.RULES
 )
 _MEMBER_IS_DOWN = ("store-down", "store-disconnected", "pd-down", "killed", "stopped")
+_RESTART_SYMPTOMS = (
+    *("stopped", "store-down", "store-disconnected", "pd-down", "not-serving", "slow-start", "replica-behind"),
+    *("pd-no-leader", "pd-leader-unreachable", "leaders-evicted", coverage.NOT_SURVEYED),
+)
 _PD_CTL_BY_CHECK: dict[str, str] = {
     HealthCheck.PD_QUORUM: "health",
     HealthCheck.TIMESTAMPS: "member leader show",
@@ -27,7 +41,10 @@ Symptoms = dict[ClusterFinding, tuple[str, ...]]  # finding -> the causes that i
 
 
 def find_all(survey: Survey) -> tuple[ClusterFinding, ...]:
-    """Return the findings, critical ones first. If a health check has failed, at least one is critical."""
+    """Return the findings, critical ones first.
+
+    If a health check has failed, at least one is critical, unless an orderly restart explains the failure.
+    """
     symptoms = _without_symptoms({finding: rule.explains for rule in RULES for finding in rule.apply(survey)})
     of_checks = [
         finding
@@ -35,14 +52,19 @@ def find_all(survey: Survey) -> tuple[ClusterFinding, ...]:
         if not any(
             _is_critical(other)
             and finding.cause in (other.cause, UNKNOWN, *explained)
-            and _accounts_for(other, finding)
+            and _accounts_for(survey, other, finding)
             for other, explained in symptoms.items()
         )
     ]
     unique: dict[tuple[str, object], ClusterFinding] = {}
     for finding in sorted((*of_checks, *symptoms), key=_is_critical, reverse=True):
         unique.setdefault((finding.cause, finding.subjects or finding.measured), finding)
-    return tuple(unique.values())
+    return tuple(finding for finding in unique.values() if not _is_due_to_restart(survey, finding))
+
+
+def _is_due_to_restart(survey: Survey, finding: ClusterFinding) -> bool:
+    restarting = {member.name for member in survey.members if member.is_restarting}
+    return finding.cause in _RESTART_SYMPTOMS and bool(finding.subjects) and restarting.issuperset(finding.subjects)
 
 
 def _without_symptoms(found: Symptoms) -> Symptoms:
@@ -68,10 +90,14 @@ def _covers(cause: ClusterFinding, symptom: ClusterFinding) -> bool:
     return not cause.subjects or set(cause.subjects) >= set(symptom.subjects)
 
 
-def _accounts_for(cause: ClusterFinding, failure: ClusterFinding) -> bool:
+def _accounts_for(survey: Survey, cause: ClusterFinding, failure: ClusterFinding) -> bool:
     """True if the subjects fit. A failed check can also name bystanders, but a member that is down is never one."""
     if failure.cause in _MEMBER_IS_DOWN:
         return set(cause.subjects) >= set(failure.subjects)
+    if survey.failed_check in (HealthCheck.PD_QUORUM, HealthCheck.TIMESTAMPS) and any(
+        store.name in cause.subjects for store in survey.stores
+    ):
+        return not set(cause.subjects).isdisjoint(failure.subjects)  # PD works whatever happens to the stores
     return _covers(cause, failure) or not set(cause.subjects).isdisjoint(failure.subjects)
 
 

@@ -6,7 +6,8 @@ Someone may have changed a setting on purpose, as restore and upgrade tools do, 
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from statistics import median
 
 from drillyard.health.causes.cause import join_names
@@ -17,8 +18,13 @@ from drillyard.health.findings.rule import (
     rule,
 )
 from drillyard.health.findings.survey import SILENT_STATES, Survey
+from drillyard.inputs.limits import BadInput
+from drillyard.inputs.quantities import parse_seconds
 
 MIN_SMALL_REGIONS = 32
+DOWN_TIME, MAX_DOWN_TIME_S = "schedule.max-store-down-time", 86_400
+MIN_STORE_LIMIT, DEFAULT_STORE_LIMIT = 1, 15  # new replicas per minute
+REPAIR_CHECKERS, MERGE_CHECKER = ("rule", "replica"), "merge"
 IF_UNINTENDED = "ask the cluster's owner whether this is still intended; if not, run"
 # Settings that turn a kind of scheduling off if they are 0, with their defaults in PD 8.5.
 REPAIR_SETTINGS = {"schedule.replica-schedule-limit": 64}
@@ -45,14 +51,48 @@ def _find_zero_settings(
         yield Match((), measured, survey.pd_ctl("config show"), f"{IF_UNINTENDED} {commands}", is_critical)
 
 
-@rule("repair-off", "PD's limit for replica repairs is 0, or a setting switches them off", data=REDUCED_TOLERANCE)
+def _find_paused_checkers(
+    survey: Survey, names: Iterable[str], effect: str, *, is_critical: bool = False
+) -> Iterator[Match]:
+    for name in (name for name in names if name in survey.paused_checkers):
+        resume = survey.act("pd-send", "--yes", method="POST", path=f"/checker/{name}", body='{"delay": 0}')
+        evidence = survey.any_pd.curl(f"/pd/api/v1/checker/{name}")
+        yield Match(
+            (), f"the {name} checker is paused, so {effect}", evidence, f"{IF_UNINTENDED} {resume}", is_critical
+        )
+
+
+@rule("repair-off", "PD's limit for replica repairs is 0, or they are paused or switched off", data=REDUCED_TOLERANCE)
 def repair_off(survey: Survey) -> Iterator[Match]:
     effect, is_needed = "PD does not replace lost replicas", survey.short_regions > 0
     yield from _find_zero_settings(survey, REPAIR_SETTINGS, effect, is_critical=is_needed)
+    yield from _find_paused_checkers(survey, REPAIR_CHECKERS, effect, is_critical=is_needed)
     for setting, usual in REPAIR_SWITCHES.items():
         if (value := str(survey.settings.get(setting, usual)).lower()) != usual:
             fix = f"{IF_UNINTENDED} {survey.act('set', setting=setting, value=usual)}"
             yield Match((), f"{setting} is {value}, so {effect}", survey.pd_ctl("config show"), fix, is_needed)
+
+
+@rule("repair-off", "PD waits over a day before it replaces the replicas of a dead store", data=REDUCED_TOLERANCE)
+def repair_postponed(survey: Survey) -> Iterator[Match]:
+    with suppress(BadInput):
+        if parse_seconds(value := survey.settings.get(DOWN_TIME, 0)) > MAX_DOWN_TIME_S:
+            fix = f"{IF_UNINTENDED} {survey.act('set', setting=DOWN_TIME, value='30m')}"
+            measured = f"{DOWN_TIME} is {value}, so PD waits that long before it replaces lost replicas"
+            yield Match((), measured, survey.pd_ctl("config show"), fix, is_critical=False)
+
+
+@rule(
+    "repair-off",
+    f"replicas are missing, and every store's limit is under {MIN_STORE_LIMIT} a minute",
+    data=REDUCED_TOLERANCE,
+)
+def repair_throttled(survey: Survey) -> Iterator[Match]:
+    settings = (f"schedule.store-limit.{one.store.store_id}.add-peer" for one in survey.stores if one.is_up)
+    highest = max((survey.settings.get(name, math.inf) for name in settings), default=math.inf)
+    if survey.short_regions and highest < MIN_STORE_LIMIT:
+        fix = f"{IF_UNINTENDED} {survey.act('set-store-limit', rate=DEFAULT_STORE_LIMIT)}"
+        yield Match((), f"no store may gain more than {highest:g} replicas a minute", survey.pd_ctl("store limit"), fix)
 
 
 @rule(
@@ -73,6 +113,8 @@ def no_store_fits(survey: Survey) -> Iterator[Match]:
 def labels_ignored(survey: Survey) -> Iterator[Match]:
     stores = [one.store for one in survey.stores if one.store.state not in ("", "Tombstone")]
     if survey.settings.get(setting := "replication.location-labels") != "" or not stores:
+        return
+    if any(rule.get("location_labels") or rule.get("label_constraints") for rule in survey.placement_rules):
         return
     common = [label for label in stores[0].labels if all(label in store.labels for store in stores)]
     domains = {label: len({store.labels[label] for store in stores}) for label in common}
@@ -147,10 +189,23 @@ def is_merging_off(settings: Mapping[str, object]) -> bool:
     return 0 in (settings.get("schedule.max-merge-region-size"), settings.get("schedule.merge-schedule-limit"))
 
 
-@rule("merge-off", f"merging is turned off, and at least {MIN_SMALL_REGIONS} regions are nearly empty")
+@rule("merge-off", f"merging is paused or turned off, and at least {MIN_SMALL_REGIONS} regions are nearly empty")
 def merge_off(survey: Survey) -> Iterator[Match]:
-    if is_merging_off(survey.settings) and survey.small_regions >= MIN_SMALL_REGIONS:
-        yield from _find_zero_settings(survey, MERGE_SETTINGS, f"{survey.small_regions} nearly empty regions remain")
+    if survey.small_regions >= MIN_SMALL_REGIONS:
+        effect = f"{survey.small_regions} nearly empty regions remain"
+        yield from _find_paused_checkers(survey, [MERGE_CHECKER], effect)
+        if is_merging_off(survey.settings):
+            yield from _find_zero_settings(survey, MERGE_SETTINGS, effect)
 
 
-RULES = (repair_off, no_store_fits, labels_ignored, leaders_evicted, leader_weight, balance_off, merge_off)
+RULES = (
+    repair_off,
+    repair_postponed,
+    repair_throttled,
+    no_store_fits,
+    labels_ignored,
+    leaders_evicted,
+    leader_weight,
+    balance_off,
+    merge_off,
+)

@@ -31,6 +31,12 @@ def _is_filling_up(survey: Survey) -> bool:
     return any(one.store.free < LOW_FREE and one.store.used > MIN_USED for one in survey.stores)
 
 
+def _has_only_raw_data(survey: Survey) -> bool:
+    """True if the stores report that they hold no commit records, so that GC has nothing to collect."""
+    windows = [one.metrics for one in survey.stores if metrics.ESTIMATED_KEYS in one.metrics.after]
+    return bool(windows) and not any(window.highest(metrics.ESTIMATED_KEYS) for window in windows)
+
+
 @rule("pd-quota-full", f"PD's etcd uses over {ETCD_WARNING:.0%} of its quota", UNRESPONSIVE)
 def etcd_quota(survey: Survey) -> Iterator[Match]:
     for pd in sorted(survey.pds, key=etcd_usage)[-1:]:
@@ -38,7 +44,7 @@ def etcd_quota(survey: Survey) -> Iterator[Match]:
             yield Match(
                 (),
                 f"PD's etcd uses {share:.0%} of its quota",
-                f"etcdctl --endpoints {shlex.quote(pd.url)} endpoint status",
+                f"etcdctl --endpoints {shlex.quote(pd.url)}{pd.tls_options()} endpoint status",
                 f"find the client that is filling etcd ({survey.act('etcd-status', member=pd.name)}) and ask its owner "
                 "to stop it; then compact etcd, defragment one PD member at a time, and disarm the alarm",
                 is_critical=share > ETCD_FULL,
@@ -69,7 +75,7 @@ def safe_point_held(survey: Survey) -> Iterator[Match]:
     f"the GC safe point is over a day old while a store has under {LOW_FREE:.0%} free, or over two days under TiDB",
 )
 def gc_off(survey: Survey) -> Iterator[Match]:
-    age_s = survey.gc_age_s or 0
+    age_s = 0 if _has_only_raw_data(survey) else survey.gc_age_s or 0
     if not ((_is_filling_up(survey) and age_s > DAY_S) or (survey.is_tidb and 2 * DAY_S < age_s < math.inf)):
         return
     if survey.is_tidb:

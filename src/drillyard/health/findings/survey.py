@@ -52,6 +52,9 @@ class SurveyedMember:
     address: str = ""
     url: str = ""  # of its HTTP API
     is_active: bool = True  # running and not paused
+    is_restarting: bool = False  # in an orderly way; see `health/restarts.py`
+    is_unread: bool = False  # it is active, but did not send its metrics
+    tls_paths: tuple[str, ...] = ()  # CA, certificate, private key
     version: str = ""
     store: StoreRecord = StoreRecord()
     host: SurveyedHost = SurveyedHost()
@@ -65,8 +68,19 @@ class SurveyedMember:
     def is_up(self) -> bool:
         return self.is_active and self.store.state == "Up"
 
+    def tls_options(self, names: tuple[str, ...] = ("--cacert", "--cert", "--key")) -> str:
+        """Format the certificate options of a command. The default names suit curl, pd-ctl and etcdctl."""
+        return "".join(f" {name} {shlex.quote(path)}" for name, path in zip(names, self.tls_paths, strict=False))
+
+    def curl(self, path: str, options: str = "-s") -> str:
+        return f"curl {options}{self.tls_options()} {shlex.quote(self.url + path)}"
+
+    def tikv_ctl(self, arguments: str) -> str:
+        options = self.tls_options(("--ca-path", "--cert-path", "--key-path"))
+        return f"tikv-ctl{options} --host {shlex.quote(self.address)} {arguments}"
+
     def metrics_command(self, metric: str) -> str:
-        return f"curl -s {shlex.quote(f'{self.url}/metrics')} | grep {metric}"
+        return f"{self.curl('/metrics')} | grep {metric}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,8 +112,12 @@ class Survey:
     members: tuple[SurveyedMember, ...] = ()
     failed_check: str = ""
     check_causes: tuple[Cause, ...] = ()  # why the health check failed, and why each member exited
+    have_checks_passed: bool = False  # False also if they were not run
     settings: Mapping[str, Any] = field(default_factory=dict)  # PD's settings by dotted name
     schedulers: Mapping[str, bool] | None = None  # name -> whether it is paused
+    paused_checkers: tuple[str, ...] = ()
+    placement_rules: tuple[Mapping[str, Any], ...] = ()  # those of the group `pd`
+    is_pd_unread: bool = False  # PD did not send its stores or its settings
     short_regions: int = 0  # regions with a missing or down replica
     small_regions: int = 0
     traffic: Mapping[str, tuple[RegionTraffic, ...]] = field(default_factory=dict)  # "write", "read" -> busiest first
@@ -125,9 +143,13 @@ class Survey:
         """The leader of PD's etcd, which is known even while PD cannot serve."""
         return next((pd for pd in self.pds if pd.metrics.highest(IS_ETCD_LEADER)), None)
 
+    @property
+    def any_pd(self) -> SurveyedMember:
+        """A PD member to use in commands, active if possible."""
+        return max(self.pds, key=lambda pd: pd.is_active, default=SurveyedMember(""))
+
     def pd_ctl(self, arguments: str) -> str:
-        url = next((pd.url for pd in sorted(self.pds, key=lambda pd: not pd.is_active)), "")
-        return f"pd-ctl -u {shlex.quote(url)} {arguments}"
+        return f"pd-ctl -u {shlex.quote(self.any_pd.url)}{self.any_pd.tls_options()} {arguments}"
 
     def act(self, action: str, *flags: str, **arguments: object) -> str:
         """Format a `drillyard act` command. Values come from the cluster, so they are quoted for the shell."""

@@ -8,27 +8,29 @@ from dataclasses import replace
 
 from drillyard.health.checks import HealthCheck
 from drillyard.health.findings import metrics
+from drillyard.health.findings.applications import OLD_TRANSACTION_S
 from drillyard.health.findings.disks import PD_HUNG_S, PD_SLOW_S
 from drillyard.health.findings.metrics import MetricWindow
 from drillyard.health.findings.overload import is_under_pressure
 from drillyard.health.findings.survey import SILENT_STATES, Survey, SurveyedJob, SurveyedMember
 from drillyard.model.topology import Role
 from drillyard.operations.survey.pd_state import add_pd_state, read_traffic
-from drillyard.operations.survey.source import SurveySource, or_none
+from drillyard.operations.survey.source import LONG_TIMEOUT_S, SurveySource, essential_timeout_s, or_none
 
 WINDOW_S = 2.0
 MAX_CONCURRENT_MEMBERS = 32  # bounds the memory for metrics pages, which take a megabyte each
 PEERS_PER_STORE = 2  # the number of all links grows quadratically, so each store tests only the next few
-LINK_TIMEOUT_S = 8.0
+MAX_SUSPECT_REGIONS = 16
 
 
 async def take_survey(source: SurveySource, known: Survey) -> Survey:
     """Complete a survey that has only the members and the results of the health checks."""
-    return await _Surveyor(source).run(known)
+    return await _Surveyor(source, essential_timeout_s(known)).run(known)
 
 
 class _Surveyor:
-    def __init__(self, source: SurveySource) -> None:
+    def __init__(self, source: SurveySource, scrape_timeout_s: float) -> None:
+        self._scrape_timeout_s = scrape_timeout_s
         self._source = source
         self._slots = asyncio.Semaphore(MAX_CONCURRENT_MEMBERS)
         self._time = asyncio.get_running_loop().time
@@ -48,7 +50,7 @@ class _Surveyor:
         inspected, ahead_s, transactions, jobs = await asyncio.gather(
             asyncio.gather(*(self._inspect(survey, one, peers.get(one.name, [])) for one in survey.members)),
             or_none(self._read_timestamp_skew(survey)),
-            or_none(source.transactions(), LINK_TIMEOUT_S),
+            or_none(source.transactions(_regions_with_oldest_locks(survey)), LONG_TIMEOUT_S),
             or_none(self._read_jobs()),
         )
         traffic = await or_none(read_traffic(source)) if any(map(is_under_pressure, inspected)) else None
@@ -63,7 +65,7 @@ class _Surveyor:
 
     async def _scrape(self, member: SurveyedMember) -> tuple[metrics.Samples, float | None]:
         async with self._slots:
-            text, offset_s = await or_none(self._source.metrics(member.name)) or ("", None)
+            text, offset_s = await or_none(self._source.metrics(member.name), self._scrape_timeout_s) or ("", None)
         return metrics.parse_metrics(text), offset_s
 
     async def _scrape_first(self, member: SurveyedMember) -> tuple[MetricWindow, float | None]:
@@ -76,16 +78,18 @@ class _Surveyor:
             return member
         async with self._slots:
             trips, settings = await asyncio.gather(
-                or_none(self._source.round_trips(member.name, peers), LINK_TIMEOUT_S),
+                or_none(self._source.round_trips(member.name, peers), LONG_TIMEOUT_S),
                 or_none(self._source.settings(member.name)),
             )
-        member = replace(member, round_trips_s=trips or {}, settings=settings or {})
+        member = replace(
+            member, round_trips_s=trips or {}, settings=settings or {}, is_unread=not member.metrics.before
+        )
         began = self._first_scrape_at[member.name]
         while member.metrics.before and _needs_another_scrape(survey, member):
             await asyncio.sleep(began + member.metrics.seconds + WINDOW_S - self._time())
             samples, _ = await self._scrape(member)
             if not samples:
-                break
+                return replace(member, is_unread=True)
             member = replace(member, metrics=MetricWindow(member.metrics.before, samples, self._time() - began))
         return member
 
@@ -107,6 +111,13 @@ def _choose_peers(survey: Survey) -> Mapping[str, list[str]]:
     names = [store.name for store in survey.stores if store.is_active]
     leader = [survey.pd_leader.name] if survey.pd_leader else []
     return {name: [*names[at + 1 :], *names[:at]][:PEERS_PER_STORE] + leader for at, name in enumerate(names)}
+
+
+def _regions_with_oldest_locks(survey: Survey) -> list[int]:
+    """A lock holds back its region's resolved timestamp, and each store reports the region that is furthest behind."""
+    windows = sorted((one.metrics for one in survey.stores), key=lambda one: -one.highest(metrics.RESOLVED_TS_GAP))
+    behind = (one for one in windows if one.highest(metrics.RESOLVED_TS_GAP) > 1000 * OLD_TRANSACTION_S)
+    return [region for one in behind if (region := int(one.highest(metrics.RESOLVED_TS_REGION)))][:MAX_SUSPECT_REGIONS]
 
 
 def _needs_another_scrape(survey: Survey, member: SurveyedMember) -> bool:

@@ -10,8 +10,9 @@ from email.utils import parsedate_to_datetime
 from typing import Any
 
 from drillyard.access import ClusterAccess
-from drillyard.clients.old_locks import find_old_locks
+from drillyard.clients.old_locks import sample_old_locks
 from drillyard.clients.pd import create_channel
+from drillyard.clients.pd_api import parse_key_range
 from drillyard.clients.timestamps import physical_ms
 from drillyard.health.findings.applications import OLD_TRANSACTION_S
 from drillyard.health.findings.metrics import select_relevant_lines
@@ -22,11 +23,11 @@ from drillyard.model.links import CLIENTS
 from drillyard.model.topology import Role
 from drillyard.operations.applications import list_jobs
 from drillyard.operations.pd_members import timestamp_skew_s
-from drillyard.operations.survey.source import QUERY_TIMEOUT_S
+from drillyard.operations.survey.source import LONG_TIMEOUT_S, QUERY_TIMEOUT_S
 from drillyard.probes.links import measure_round_trip
 from drillyard.wire.rpc import Channel
 
-MAX_LOCK_SCAN_REGIONS = 128  # a lock scan visits every region
+MAX_LOCK_SCAN_REGIONS = 128  # up to this size, every region is scanned for locks
 ROUND_TRIP_ATTEMPTS = 3  # the first attempt includes connecting, and any of them may have to wait for a CPU
 
 
@@ -50,7 +51,7 @@ class DirectSource:
 
     async def metrics(self, member: str) -> tuple[str, float | None]:
         began = self.now()
-        response = await self._cluster.ask(self._members[member], "GET", "/metrics")
+        response = await self._cluster.ask(self._members[member], "GET", "/metrics", timeout_s=LONG_TIMEOUT_S)
         date = response.header("date")
         offset_s = parsedate_to_datetime(date).timestamp() - (began + self.now()) / 2 if date else None
         return select_relevant_lines(response.body), offset_s
@@ -83,13 +84,17 @@ class DirectSource:
     async def timestamps_ahead_s(self, pd_leader: str) -> float | None:
         return await timestamp_skew_s(self._cluster, self._members[pd_leader])
 
-    async def transactions(self) -> tuple[SurveyedTransaction, ...]:
+    async def transactions(self, suspect_regions: Sequence[int]) -> tuple[SurveyedTransaction, ...]:
         if not all(member.running and not member.paused for member in self._members.values()):
             return ()
         async with asyncio.timeout(QUERY_TIMEOUT_S), self._cluster.txn_client(QUERY_TIMEOUT_S) as client:
-            if await self._cluster.pd.region_count() > MAX_LOCK_SCAN_REGIONS:
-                return ()
-            locks = await find_old_locks(client, OLD_TRANSACTION_S)
+            if await self._cluster.pd.region_count() <= MAX_LOCK_SCAN_REGIONS:
+                regions = await self._cluster.pd.regions(MAX_LOCK_SCAN_REGIONS)
+            else:
+                regions = [await self.pd_get(f"/region/id/{region_id}") for region_id in suspect_regions]
+            locks = await sample_old_locks(
+                client, OLD_TRANSACTION_S, [parse_key_range(one)[0] for one in regions if one]
+            )
             now_ms = physical_ms(await client.timestamps.get(client.new_deadline()))
         ttls: dict[int, set[float]] = defaultdict(set)
         for lock in locks:

@@ -11,33 +11,41 @@ from typing import Any
 from drillyard.clients import response_parsing
 from drillyard.clients.pd_api import EVICTION
 from drillyard.clients.timestamps import physical_ms
-from drillyard.health.findings.scheduling import is_merging_off
+from drillyard.health.findings.scheduling import MERGE_CHECKER, REPAIR_CHECKERS, is_merging_off
 from drillyard.health.findings.survey import RegionTraffic, StoreRecord, Survey, SurveyedMember
 from drillyard.inputs.documents import dotted_items
 from drillyard.model.observation import ObservedStore, store_at
-from drillyard.operations.survey.source import SurveySource, or_none
+from drillyard.operations.survey.source import SurveySource, essential_timeout_s, or_none
 
 ALL_STORES = "/stores?state=0&state=1&state=2"  # including tombstones
 BUSIEST_REGIONS = 16
 
 
 async def add_pd_state(source: SurveySource, survey: Survey) -> Survey:
-    stores, versions, settings, scheduling, gc, short = await asyncio.gather(
-        or_none(_read_stores(source)),
-        or_none(_read_pd_versions(source)),
-        or_none(_read_settings(source)),
-        or_none(_read_schedulers(source)),
-        or_none(_read_safe_points(source)),
-        or_none(_count_short_regions(source)),
+    (stores, versions, settings, scheduling, gc, short), checkers, rules = await asyncio.gather(
+        asyncio.gather(
+            or_none(_read_stores(source), essential_timeout_s(survey)),
+            or_none(_read_pd_versions(source)),
+            or_none(_read_settings(source), essential_timeout_s(survey)),
+            or_none(_read_schedulers(source)),
+            or_none(_read_safe_points(source)),
+            or_none(_count_short_regions(source, survey)),
+        ),
+        or_none(_read_paused_checkers(source)),
+        or_none(_read_placement_rules(source)),
     )
     (schedulers, evicted), (gc_age_s, services) = scheduling or (None, ()), gc or (None, {})
-    small = await or_none(source.count_regions("empty-region")) if is_merging_off(settings or {}) else 0
+    is_merging = not is_merging_off(settings or {}) and MERGE_CHECKER not in (checkers or ())
+    small = 0 if is_merging else await or_none(source.count_regions("empty-region"))
     members = (replace(member, version=(versions or {}).get(member.name, "")) for member in survey.members)
     return replace(
         survey,
         members=tuple(_add_store(member, stores or {}, evicted) for member in members),
         settings=settings or {},
         schedulers=schedulers,
+        paused_checkers=checkers or (),
+        placement_rules=rules or (),
+        is_pd_unread=stores is None or settings is None,
         gc_age_s=gc_age_s,
         safe_point_ages_s=services,
         short_regions=short or 0,
@@ -101,6 +109,16 @@ async def _read_schedulers(source: SurveySource) -> tuple[dict[str, bool], Colle
     return {name: name in paused for name in names}, [int(store) for store in eviction.get("store-id-ranges") or ()]
 
 
+async def _read_paused_checkers(source: SurveySource) -> tuple[str, ...]:
+    names = (*REPAIR_CHECKERS, MERGE_CHECKER)
+    return tuple([name for name in names if (await source.pd_get(f"/checker/{name}"))["paused"]])
+
+
+async def _read_placement_rules(source: SurveySource) -> tuple[dict[str, Any], ...]:
+    """Read only the cluster-wide rules. TiDB and TiFlash can keep thousands more in other groups."""
+    return tuple(map(dict, await source.pd_get("/config/rules/group/pd")))
+
+
 async def _read_safe_points(source: SurveySource) -> tuple[float, dict[str, float]]:
     """Return the age of the GC safe point, and the age of each service's safe point."""
     found, now = await source.pd_get("/gc/safepoint"), source.now()
@@ -112,5 +130,7 @@ async def _read_safe_points(source: SurveySource) -> tuple[float, dict[str, floa
     return now - physical_ms(found["gc_safe_point"]) / 1000 if found["gc_safe_point"] else math.inf, services
 
 
-async def _count_short_regions(source: SurveySource) -> int:
+async def _count_short_regions(source: SurveySource, survey: Survey) -> int:
+    if survey.have_checks_passed:  # any regions in PD's lists lack only learners
+        return 0
     return await source.count_regions("miss-peer") or await source.count_regions("down-peer")

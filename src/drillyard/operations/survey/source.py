@@ -8,9 +8,9 @@ from contextlib import suppress
 from typing import Any, Protocol, TypeVar
 
 from drillyard.errors import DrillyardError
-from drillyard.health.findings.survey import SurveyedTransaction
+from drillyard.health.findings.survey import Survey, SurveyedTransaction
 
-QUERY_TIMEOUT_S = 2.0
+QUERY_TIMEOUT_S, LONG_TIMEOUT_S = 2.0, 8.0
 MALFORMED = (LookupError, TypeError, ValueError, AttributeError)  # what parsing an unexpected response raises
 
 T = TypeVar("T")
@@ -34,10 +34,16 @@ class SurveySource(Protocol):
 
     async def timestamps_ahead_s(self, pd_leader: str) -> float | None: ...
 
-    async def transactions(self) -> tuple[SurveyedTransaction, ...]: ...
+    async def transactions(self, suspect_regions: Sequence[int]) -> tuple[SurveyedTransaction, ...]:
+        """Return the transactions with old locks. A large cluster is searched only in `suspect_regions`."""
 
     async def jobs(self) -> Sequence[Mapping[str, Any]]:
         """Return the applications, as the action `clients` lists them."""
+
+
+def essential_timeout_s(survey: Survey) -> float:
+    """Return the timeout for facts that most rules need. It is short if members may be hanging."""
+    return LONG_TIMEOUT_S if survey.have_checks_passed else QUERY_TIMEOUT_S
 
 
 async def or_none(query: Awaitable[T], timeout_s: float = QUERY_TIMEOUT_S) -> T | None:

@@ -112,7 +112,7 @@ class _SessionSource:
         ahead_s: float | None = (await self._view.read("pd-members"))["timestamps_ahead_s"]
         return ahead_s
 
-    async def transactions(self) -> tuple[SurveyedTransaction, ...]:
+    async def transactions(self, suspect_regions: Sequence[int]) -> tuple[SurveyedTransaction, ...]:
         return tuple(
             SurveyedTransaction(one["age_s"], one["ttl_s"], one["is_renewed"])
             for one in await self._view.lasting_locks()
