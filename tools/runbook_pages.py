@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from drillyard.drills import catalogue
-from drillyard.drills.run import build_cluster_request
+from drillyard.drills.run import build_cluster_request, load_for_cluster
 from drillyard.drills.spec.drill import Drill
 from drillyard.errors import Misuse
 from drillyard.model.drill_expectations import REQUEST, TrueCause
@@ -77,7 +77,7 @@ def _alert_text(drill: Drill) -> str:
 
 def _accepts_cluster(drill: Drill, cluster: UpRequest) -> bool:
     try:
-        build_cluster_request(drill, cluster)
+        build_cluster_request(load_for_cluster(drill.name, SEED, cluster), cluster)
     except Misuse:
         return False
     return True

@@ -15,9 +15,8 @@ from pathlib import Path
 
 from drillyard.access import OperationContext
 from drillyard.campaigns.runner import needs_retry, run_trials
-from drillyard.drills import catalogue
 from drillyard.drills.check import DrillCheckCase, DrillCheckResult
-from drillyard.drills.run import GradedTrial, build_cluster_request, grade_tape
+from drillyard.drills.run import GradedTrial, build_cluster_request, grade_tape, load_for_cluster
 from drillyard.drills.scripted import run_script
 from drillyard.runtimes.contract import UpRequest
 from drillyard.runtimes.registry import entry_named
@@ -37,7 +36,7 @@ async def check(
     Raises Misuse before starting any trial if the requested cluster cannot support one of the drills.
     """
     for proof in proofs:
-        build_cluster_request(catalogue.load(proof.drill, proof.seed), cluster)
+        build_cluster_request(load_for_cluster(proof.drill, proof.seed, cluster), cluster)
     is_virtual, attempts, results = (
         entry_named(cluster.runtime).is_virtual,
         Counter[int](),

@@ -15,7 +15,7 @@ from drillyard.campaigns.program_files import hash_program_files
 from drillyard.campaigns.records import MAX_TRIALS, CampaignPlan, CampaignSettings, PlannedDrill, PlannedOperator
 from drillyard.campaigns.trial import build_trial_options, build_up_request, create_planned_operator, operator_options
 from drillyard.drills import catalogue
-from drillyard.drills.run import build_cluster_request
+from drillyard.drills.run import build_cluster_request, load_for_cluster
 from drillyard.drills.trial import virtual_time
 from drillyard.errors import Misuse
 from drillyard.html.redaction import redact
@@ -151,13 +151,14 @@ def _plan_drills(
     if file.suite is None and file.drills is None:
         raise BadInput("neither `suite` nor `drills` is set", 'add suite = "basics"')
     found, in_suite = [], catalogue.names(file.suite)
+    cluster = build_up_request(terms, "campaign")
     for given in file.drills or in_suite:
         name = str(directory / given) if catalogue.is_file(given) else given
-        drill = catalogue.load(name, file.seed)
+        drill = load_for_cluster(name, file.seed, cluster)
         if file.suite and not catalogue.is_file(given) and given not in in_suite:
             raise BadInput(f"the drill {given} is not in the suite {file.suite}", "remove the `suite` setting")
         try:
-            build_cluster_request(drill, build_up_request(terms, "campaign"))
+            build_cluster_request(drill, cluster)
         except Misuse as refused:
             if file.drills:
                 raise BadInput(f"the drill {drill.name} cannot run: {refused.problem}", refused.fix) from refused

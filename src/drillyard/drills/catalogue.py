@@ -13,6 +13,7 @@ from drillyard.drills.spec.drill import BadDrill, Drill
 from drillyard.drills.spec.error_list import FIX_HINT, collecting_errors
 from drillyard.drills.spec.fields import FORMAT, CombinationFile, DrillFile
 from drillyard.drills.spec.seeds import derive_drill_seed
+from drillyard.drills.spec.unsupported import NOTHING, UnsupportedFeatures
 from drillyard.drills.spec.validation import check_file
 from drillyard.errors import DrillyardError
 from drillyard.inputs.documents import parse_toml, replace_surrogates
@@ -67,9 +68,9 @@ def group_by_alert(suite: str) -> dict[str, list[str]]:
     return found
 
 
-def load(name: str, seed: int) -> Drill:
-    """Load a drill by name or path, using `seed` for its random choices."""
-    drill = parse(replace_surrogates(Path(name).stem), read_source(name), seed)
+def load(name: str, seed: int, unsupported: UnsupportedFeatures = NOTHING) -> Drill:
+    """Load a drill by name or path, using `seed` for its random choices, which avoid anything `unsupported`."""
+    drill = parse(replace_surrogates(Path(name).stem), read_source(name), seed, unsupported)
     return replace(drill, has_own_time=False) if suite_of(name) else drill
 
 
@@ -105,8 +106,8 @@ def read_source(name: str) -> str:
         raise BadDrill(error.problem, error.fix) from error
 
 
-def _load_combinable(suite: str, seed: int) -> list[Drill]:
-    return [load(name, seed_in_suite(name, seed)) for name in _combinable_names(suite)]
+def _load_combinable(suite: str, seed: int, unsupported: UnsupportedFeatures) -> list[Drill]:
+    return [load(name, seed_in_suite(name, seed), unsupported) for name in _combinable_names(suite)]
 
 
 def _combinable_names(suite: str) -> list[str]:
@@ -132,7 +133,7 @@ def _read_fields(source: str, text: str, tree: dict[str, Any], seed: int) -> Any
     return convert(tree, kind, source, FIX_HINT)
 
 
-def parse(name: str, text: str, seed: int) -> Drill:
+def parse(name: str, text: str, seed: int, unsupported: UnsupportedFeatures = NOTHING) -> Drill:
     source = f"drill {name}"
     try:
         tree = parse_toml(text, source, endless=True)
@@ -141,9 +142,10 @@ def parse(name: str, text: str, seed: int) -> Drill:
         raise BadDrill(error.problem, error.fix) from error
     try:
         if isinstance(file, DrillFile):
-            drill = format_2.build_drill(name, file, tree, seed)
+            drill = format_2.build_drill(name, file, tree, seed, unsupported)
         elif isinstance(file, CombinationFile):
-            drill = combining.build_drill(name, file, tree, _load_combinable(file.combines, seed), seed)
+            drills = _load_combinable(file.combines, seed, unsupported)
+            drill = combining.build_drill(name, file, tree, drills, seed, unsupported)
         else:
             drill = format_1.build_drill(name, file, tree, seed)
     except DrillyardError as error:

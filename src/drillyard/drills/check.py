@@ -17,7 +17,7 @@ from drillyard.drills import catalogue
 from drillyard.drills.grading import GradeResult
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.states import ABSENT
-from drillyard.drills.run import GradedTrial
+from drillyard.drills.run import GradedTrial, load_for_cluster
 from drillyard.drills.spec.drill import OperatorScript
 from drillyard.drills.spec.look_alikes import retarget_script
 from drillyard.errors import Misuse
@@ -25,6 +25,7 @@ from drillyard.inputs.limits import short_repr
 from drillyard.model.tape import LEFT_OUT, FaultEvent
 from drillyard.operators.builtin import blind, random_actions
 from drillyard.operators.registry import Operate
+from drillyard.runtimes.contract import UpRequest
 
 LOOK_ALIKE = "look-alike"
 ALLOWANCE_MARGIN_S = 2.0  # an allowance may be at most twice the first solution's cost, plus this margin
@@ -109,8 +110,8 @@ class AllowanceCheck:
         )
 
 
-def build_check_cases(name: str, seed: int) -> list[DrillCheckCase]:
-    drill = catalogue.load(name, seed)
+def build_check_cases(name: str, seed: int, cluster: UpRequest | None = None) -> list[DrillCheckCase]:
+    drill = load_for_cluster(name, seed, cluster)
     found = [
         DrillCheckCase(name, seed, kind, script)
         for kind, scripts in (("solution", drill.solutions), ("trap", drill.traps))

@@ -13,14 +13,15 @@ from drillyard import __version__
 from drillyard.access import OperationContext
 from drillyard.drills import catalogue
 from drillyard.drills.grading import Grade, grade
-from drillyard.drills.spec.drill import Drill, PlannedFault
+from drillyard.drills.spec.drill import Drill
+from drillyard.drills.spec.unsupported import UnsupportedFeatures
 from drillyard.drills.trial import lifecycle, virtual_time
 from drillyard.drills.trial.options import TrialOptions, apply_trial_options
 from drillyard.drills.trial.tape_file import LiveTape, Recorder, read
 from drillyard.errors import DrillyardError, Misuse
 from drillyard.faults import inject
 from drillyard.faults.fault import FaultRefused, check_abilities
-from drillyard.faults.kinds import get_fault_kind
+from drillyard.faults.kinds import KINDS, get_fault_kind
 from drillyard.model.member import EMULATED, Ability
 from drillyard.model.plurals import format_count
 from drillyard.model.resize import has_same_members
@@ -69,17 +70,26 @@ def random_seed() -> int:
     return random.randrange(1, 10**6)  # noqa: S311  # short enough to retype
 
 
-def fit_to_runtime(drill: Drill, asked: UpRequest) -> Drill:
-    """Return the drill without the optional noise that the requested cluster cannot inject.
+def load_for_cluster(name: str, seed: int, asked: UpRequest | None) -> Drill:
+    """Load a drill, limiting its random choices to what the requested cluster supports. None sets no limit."""
+    abilities = frozenset(Ability) if asked is None else _abilities_of(asked)
+    kinds = frozenset(kind.name for kind in KINDS.values() if not kind.needs <= abilities)
+    actions = frozenset(action for action, needed in _REQUIRED_ABILITIES.items() if needed not in abilities)
+    return catalogue.load(name, seed, UnsupportedFeatures(kinds, actions))
 
-    Raises FaultRefused or Misuse if the cluster lacks anything else that the drill needs with any seed.
-    """
-    entry, fix = entry_named(asked.runtime), "use --runtime virtual, or --runtime local with emulated servers"
+
+def _abilities_of(asked: UpRequest) -> frozenset[Ability]:
+    entry = entry_named(asked.runtime)
     servers = entry.expected_server_kind(asked.pd_binary), entry.expected_server_kind(asked.tikv_binary)
-    if entry.is_virtual and set(servers) != {EMULATED}:
+    return frozenset.intersection(*(entry.abilities_of(server, has_relays=True) for server in servers))
+
+
+def _check_supported(drill: Drill, asked: UpRequest) -> None:
+    entry, abilities = entry_named(asked.runtime), _abilities_of(asked)
+    if entry.is_virtual and (asked.pd_binary, asked.tikv_binary) != (None, None):
         raise Misuse(f"the {entry.name} runtime cannot run real servers", "use --runtime local")
-    abilities = frozenset.intersection(*(entry.abilities_of(server, has_relays=True) for server in servers))
-    for fault in drill.required_faults:
+    fix = "use --runtime virtual, or --runtime local with emulated servers"
+    for fault in drill.faults:
         kind = get_fault_kind(fault.kind)
         try:
             check_abilities(kind, fault.target, abilities)
@@ -89,12 +99,6 @@ def fit_to_runtime(drill: Drill, asked: UpRequest) -> Drill:
         if action in drill.required_actions and needed not in abilities:
             raise Misuse(f"the drill step {action} is not supported here: members cannot {needed}", fix)
 
-    def is_supported(fault: PlannedFault) -> bool:
-        return get_fault_kind(fault.kind).needs <= abilities
-
-    phases = (replace(phase, faults=tuple(filter(is_supported, phase.faults))) for phase in drill.phases)
-    return replace(drill, phases=tuple(phases))
-
 
 def build_cluster_request(drill: Drill, asked: UpRequest) -> UpRequest:
     """Return the cluster request `asked`, extended with the topology, settings and network relays that the drill
@@ -103,8 +107,8 @@ def build_cluster_request(drill: Drill, asked: UpRequest) -> UpRequest:
     Raises FaultRefused if a fault is unknown or unsupported, and Misuse if the topology or runtime does not suit the
     drill.
     """
-    entry = entry_named(asked.runtime)
-    kinds = [get_fault_kind(fault.kind) for fault in fit_to_runtime(drill, asked).faults]
+    _check_supported(drill, asked)
+    entry, kinds = entry_named(asked.runtime), [get_fault_kind(fault.kind) for fault in drill.faults]
     topology = _resolve_topology(drill, asked.topology)
     for_faults = {key: value for kind in kinds for key, value in kind.store_config.items()}
     is_emulated = entry.expected_server_kind(asked.tikv_binary) == EMULATED
@@ -143,8 +147,7 @@ async def run_drill(
     added to the trial's file names only when the trial ends, so that the file names give the operator no hint.
     """
     operator = order.operator
-    drill = apply_trial_options(catalogue.load(order.drill, order.seed), operator, order.options)
-    drill = fit_to_runtime(drill, order.cluster)
+    drill = apply_trial_options(load_for_cluster(order.drill, order.seed, order.cluster), operator, order.options)
     request, entry = build_cluster_request(drill, order.cluster), entry_named(order.cluster.runtime)
     if entry.is_virtual:
         virtual_time.reject_if_sockets_needed(operator.needs_sockets)

@@ -9,10 +9,9 @@ import asyncio
 from pathlib import Path
 
 from drillyard.access import OperationContext
-from drillyard.drills import catalogue
 from drillyard.drills.grading import mitigation
 from drillyard.drills.grading.states import fault_key
-from drillyard.drills.run import GradedTrial, TrialRequest, run_drill
+from drillyard.drills.run import GradedTrial, TrialRequest, load_for_cluster, run_drill
 from drillyard.drills.spec.drill import Drill, OperatorScript
 from drillyard.drills.trial.options import TrialOptions
 from drillyard.drills.trial.tape_file import LiveTape
@@ -40,7 +39,7 @@ async def run_script(
     With `ends_at_harm`, the trial stops at the first safety violation. `label` is the operator's name on the tape, and
     defaults to the script's name. `then` is an operator function that runs after the script's steps.
     """
-    drill, live = catalogue.load(drill_name, seed), list[LiveTape]()
+    drill, live = load_for_cluster(drill_name, seed, cluster), list[LiveTape]()
 
     async def operate(session: OperatorSession) -> None:
         await session.pages_after(0)

@@ -39,7 +39,7 @@ def check(ran, tmp_path, monkeypatch, capsys):
             return GradedTrial(grade, tapes, tuple(tape()))
 
         expected = replace(drill.expected, allowance_s=allowance_s)
-        monkeypatch.setattr(catalogue, "load", lambda name, seed: replace(drill, expected=expected))
+        monkeypatch.setattr(catalogue, "load", lambda *_: replace(drill, expected=expected))
         monkeypatch.setattr(drill_check.DrillCheckResult, "coverage_gaps", [])
         monkeypatch.setattr(drill_check, "run_script", run_script)
         assert main.app(["drill", "check", "slow-store", "--jobs", "1", *words], standalone_mode=False) == code

@@ -1,13 +1,15 @@
 """Tests for building and validating the cluster request for a drill."""
 
 import asyncio
+import re
 from dataclasses import replace
 
 import pytest
 
 from drillyard.api import Yard
 from drillyard.drills import catalogue
-from drillyard.drills.run import build_cluster_request, fit_to_runtime
+from drillyard.drills.check import build_check_cases
+from drillyard.drills.run import build_cluster_request, load_for_cluster
 from drillyard.drills.spec.drill import Phase, PhaseTrigger, PlannedFault
 from drillyard.errors import ExecutableUnusable, Misuse
 from drillyard.faults.fault import FaultRefused
@@ -70,31 +72,53 @@ def is_accepted(drill, asked):
 
 @pytest.mark.parametrize("name", catalogue.names())
 def test_acceptance_does_not_depend_on_the_seed(name):
-    drills = [catalogue.load(name, seed) for seed in range(1, 7)]
     for asked in (REAL, UpRequest(runtime="compose"), PODS):
-        assert len({is_accepted(drill, asked) for drill in drills}) == 1, asked
+        assert len({is_accepted(load_for_cluster(name, seed, asked), asked) for seed in range(1, 7)}) == 1, asked
 
 
 def test_optional_noise_is_left_out_only_where_it_is_unsupported():
     drill = catalogue.load("host-dead", 6)
     assert [fault.kind for fault in drill.faults] == ["host-down", "latency"]
-    assert [fault.kind for fault in fit_to_runtime(drill, PODS).faults] == ["host-down"]
-    assert fit_to_runtime(drill, UpRequest()) == drill
+    assert [fault.kind for fault in load_for_cluster("host-dead", 6, PODS).faults] == ["host-down"]
+    assert load_for_cluster("host-dead", 6, UpRequest()) == drill
+
+
+@pytest.mark.parametrize("name", catalogue.names("oncall-hard"))
+def test_a_combination_is_chosen_again_only_if_it_is_unsupported(name):
+    kept = set()
+    for seed in range(1, 7):
+        usual, drill = catalogue.load(name, seed), load_for_cluster(name, seed, REAL)
+        assert is_accepted(drill, REAL)
+        assert (drill == usual) == is_accepted(usual, REAL)
+        assert build_check_cases(name, seed, REAL)[0].script == drill.solutions[0]
+        kept.add(drill == usual)
+    assert kept == {True, False}
 
 
 @pytest.mark.parametrize(
     ("old", "new"),
     [
-        ("noise = true, chance = 0.5", "noise = true"),
         ("noise = true", 'truth = { causes = ["link-cut"] }'),
         ('action = "restart"', 'action = "replace"'),
     ],
 )
-def test_anything_else_that_some_seed_needs_is_required(old, new):
-    text = catalogue.read_source("host-dead").replace(old, new)
+def test_an_unsupported_fault_or_step_with_a_chance_is_left_out(tmp_path, old, new):
+    (path := tmp_path / "mine.toml").write_text(catalogue.read_source("host-dead").replace(old, new))
+    for seed in range(1, 7):
+        drill = load_for_cluster(str(path), seed, PODS)
+        assert is_accepted(drill, PODS)
+        assert drill.truth == catalogue.load("host-dead", seed).truth
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [("noise = true, chance = 0.5", "noise = true"), (r'"restart"(.*), chance = [\d.]+', r'"replace"\1')],
+)
+def test_what_every_seed_needs_is_required(tmp_path, old, new):
+    (path := tmp_path / "mine.toml").write_text(re.sub(old, new, catalogue.read_source("host-dead")))
     for seed in range(1, 7):
         with pytest.raises(Misuse, match="not supported here") as refused:
-            build_cluster_request(catalogue.parse("mine", text, seed), PODS)
+            build_cluster_request(load_for_cluster(str(path), seed, PODS), PODS)
         assert "--runtime virtual" in refused.value.fix
 
 

@@ -129,7 +129,8 @@ def check(names: tuple[str, ...], suite: str | None, only_solutions: bool, as_js
     async def execute() -> int:
         seeds = range(wanted["seed"], wanted["seed"] + wanted["seeds"])
         drills = names or find_runnable_drills(cluster, suite)
-        proofs = [proof for name in drills for seed in seeds for proof in checking.build_check_cases(name, seed)]
+        asked = ClusterOptions(**cluster).request("check")
+        proofs = [proof for name in drills for seed in seeds for proof in checking.build_check_cases(name, seed, asked)]
         if kinds := wanted["kinds"] + ("solution",) * only_solutions:
             proofs = [proof for proof in proofs if proof.kind in kinds]
         if wanted["has_look_alikes"]:
@@ -151,7 +152,7 @@ def check(names: tuple[str, ...], suite: str | None, only_solutions: bool, as_js
         found = await drill_check.check(
             OperationContext.for_home(yard.home),
             proofs,
-            ClusterOptions(**cluster).request("check"),
+            asked,
             folder,
             jobs,
             on_result,
@@ -223,14 +224,14 @@ def find_runnable_drills(cluster: dict[str, Any], suite: str | None) -> list[str
     """Return the drills in the suite that can run with these cluster options, and report the skipped ones."""
     from drillyard.api import ClusterOptions
     from drillyard.drills import catalogue
-    from drillyard.drills.run import build_cluster_request
+    from drillyard.drills.run import build_cluster_request, load_for_cluster
     from drillyard.errors import Misuse
     from drillyard.output import console
 
     found, asked = [], ClusterOptions(**cluster).request("drill")
     for name in catalogue.names(suite):
         try:
-            build_cluster_request(catalogue.load(name, 1), asked)
+            build_cluster_request(load_for_cluster(name, 1, asked), asked)
             found.append(name)
         except Misuse as refused:
             console.print_stderr(f"skipping {name}: {refused.problem}")

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import astuple, replace
+from functools import partial
 from itertools import permutations
 from random import Random
 from typing import Any
@@ -25,6 +26,7 @@ from drillyard.drills.spec.drill import (
     SystemLayer,
 )
 from drillyard.drills.spec.fields import CombinationFile
+from drillyard.drills.spec.unsupported import UnsupportedFeatures
 from drillyard.load.properties import BANK
 from drillyard.model.drill_expectations import (
     AllowedChanges,
@@ -66,23 +68,32 @@ def _are_settings_compatible(one: Mapping[str, Any], other: Mapping[str, Any]) -
     return all(other.get(key, value) == value for key, value in one.items())
 
 
-def build_drill(name: str, file: CombinationFile, tree: Mapping[str, Any], drills: Sequence[Drill], seed: int) -> Drill:
-    """Combine a random pair from `drills`. Raises ValueError if no pair is compatible or the file is invalid."""
+def build_drill(
+    name: str,
+    file: CombinationFile,
+    tree: Mapping[str, Any],
+    drills: Sequence[Drill],
+    seed: int,
+    unsupported: UnsupportedFeatures,
+) -> Drill:
+    """Combine a random pair from `drills`. If the seed's pair is unsupported, choose again among the supported ones.
+
+    Raises ValueError if no pair is compatible or the file is invalid.
+    """
     chance = Random(f"{seed} {file.hides}")  # noqa: S311  # must be reproducible
     if not (pairs := compatible_pairs(drills, hides=file.hides)):
         raise ValueError(f"no two drills in the suite {file.combines} can be combined")
-    first, second = chance.choice(pairs)
-    change = chance.choice(tree["changes"])["steps"] if file.changes else ()
-    steps = tuple(ScriptStep(one.get("action", ""), {k: v for k, v in one.items() if k != "action"}) for one in change)
-    candidates = {drill.name: drill for pair in pairs for drill in pair}.values()
-    actions = frozenset(step.get("action", "") for one in tree.get("changes", ()) for step in one["steps"])
-    return replace(
-        combine_drills(first, second, steps, hides=file.hides),
-        name=name,
-        title=file.title,
-        other_faults=tuple(fault for drill in candidates for fault in drill.required_faults),
-        other_actions=actions.union(*(drill.required_actions for drill in candidates)),
-    )
+    changes = [tuple(map(_build_step, change["steps"])) for change in tree.get("changes", ())] or [()]
+    combine = partial(combine_drills, hides=file.hides)
+    drill = combine(*chance.choice(pairs), chance.choice(changes))
+    if unsupported.rule_out(drill):
+        others = (combine(*pair, change) for pair in pairs for change in changes)
+        drill = chance.choice([other for other in others if not unsupported.rule_out(other)] or [drill])
+    return replace(drill, name=name, title=file.title)
+
+
+def _build_step(table: Mapping[str, Any]) -> ScriptStep:
+    return ScriptStep(table.get("action", ""), {key: value for key, value in table.items() if key != "action"})
 
 
 def combine_drills(first: Drill, second: Drill, change: tuple[ScriptStep, ...] = (), *, hides: bool = False) -> Drill:

@@ -68,7 +68,6 @@ class PlannedFault:
     for_s: float | None = None
     is_noise: bool = False
     is_victim: bool = False  # a job whose failed and slow requests are charged to the score
-    is_optional: bool = False  # noise that only some seeds have, so a runtime that cannot inject it leaves it out
 
 
 @dataclass(frozen=True, slots=True)
@@ -189,9 +188,6 @@ class Drill:
     hard: CombinationSettings | None = None
     opening: int = 1  # number of phases that run in sequence before the alert
     causes: Mapping[str, str] = field(default_factory=dict)  # the file's own causes, with their descriptions
-    # What other seeds may add. A runtime must support these too, so that it accepts the drill for all seeds or none.
-    other_faults: tuple[PlannedFault, ...] = ()
-    other_actions: frozenset[str] = frozenset()
 
     @property
     def faults(self) -> tuple[PlannedFault, ...]:
@@ -203,15 +199,10 @@ class Drill:
         return *self.setup.steps, *(step for phase in self.phases for step in phase.steps)
 
     @property
-    def required_faults(self) -> tuple[PlannedFault, ...]:
-        """The faults that a runtime must support, whatever the seed."""
-        return tuple(fault for fault in (*self.faults, *self.other_faults) if not fault.is_optional)
-
-    @property
     def required_actions(self) -> frozenset[str]:
-        """The actions that a runtime must support to stage and solve the drill, whatever the seed."""
+        """The actions that a runtime must support to stage and solve the drill."""
         solution = () if self.pages_incidents else self.solutions[0].steps
-        return self.other_actions | {step.action for step in (*self.scenario_steps, *solution)}
+        return frozenset(step.action for step in (*self.scenario_steps, *solution))
 
     @property
     def steps(self) -> tuple[ScriptStep, ...]:

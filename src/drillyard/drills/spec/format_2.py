@@ -29,6 +29,7 @@ from drillyard.drills.spec.notices import pick_background_notices
 from drillyard.drills.spec.roles import RoleResolver
 from drillyard.drills.spec.seeds import background_seed
 from drillyard.drills.spec.targets import Targets, state_keys_in
+from drillyard.drills.spec.unsupported import UnsupportedFeatures
 from drillyard.inputs.documents import dotted_items
 from drillyard.inputs.quantities import parse_quantity_for_field, parse_seconds, parse_timeout
 from drillyard.load.plan import LoadPlan
@@ -49,25 +50,25 @@ DEFAULT_TIME_LIMIT_S, DEFAULT_CALL_BUDGET = 300.0, 500  # default time limit and
 Tree = Mapping[str, Any]
 
 
-def build_drill(name: str, file: DrillFile, tree: Tree, seed: int) -> Drill:
+def build_drill(name: str, file: DrillFile, tree: Tree, seed: int, unsupported: UnsupportedFeatures) -> Drill:
     """Build a `Drill` from a format 2 file in which `check_file` found no errors.
 
     `tree` is the raw TOML, which includes the fault options and step arguments.
     """
-    return _DrillBuilder(file, seed).build(name, tree)
+    return _DrillBuilder(file, seed, unsupported).build(name, tree)
 
 
 class _DrillBuilder:
-    def __init__(self, file: DrillFile, seed: int) -> None:
+    def __init__(self, file: DrillFile, seed: int, unsupported: UnsupportedFeatures) -> None:
         self._file = file
         self._seed = seed
+        self._unsupported = unsupported
         self._topology = Topology.of(file.setup.pd, file.setup.tikv)
         self._members = [member.name for member in self._topology.members]
         self._roles = RoleResolver(seed, self._topology)
         self._random = Random(f"{background_seed(seed)} values")  # noqa: S311  # must be reproducible
         self._targets = Targets({name: self._choose_members(role) for name, role in file.targets.items()})
         self._truth = [self._true_cause(one, ()) for one in file.truth]
-        self._skipped_faults: list[PlannedFault] = []
 
     def build(self, name: str, tree: Tree) -> Drill:
         file, hard = self._file, self._file.hard
@@ -77,7 +78,6 @@ class _DrillBuilder:
             DEFAULT_TIME_LIMIT_S if file.limits.time_s is None else parse_timeout(file.limits.time_s, "limits.time_s")
         )
         causes = dict.fromkeys(cause for one in self._truth for cause in one.causes)
-        scripts = file.setup.steps, *(phase.steps for phase in file.phases), file.solutions[0].steps
         return Drill(
             name,
             self._targets.substitute(file.title),
@@ -96,8 +96,6 @@ class _DrillBuilder:
             targets=tuple(member for chosen in self._targets.chosen.values() for member in chosen),
             hard=self._build_combination_settings(hard) if hard else None,
             causes=file.causes,
-            other_faults=tuple(self._skipped_faults),
-            other_actions=frozenset(step.action for steps in scripts for step in steps if 0 < step.chance < 1),
         )
 
     # ---- Random choices ----
@@ -108,8 +106,9 @@ class _DrillBuilder:
     def _resolve_value(self, name: str, given: Any) -> Any:
         return self._targets.resolve_value(name, given, self._random.uniform)
 
-    def _roll_chance(self, chance: float) -> bool:
-        return self._random.random() < chance
+    def _roll_chance(self, chance: float, *, is_supported: bool) -> bool:
+        """Decide whether to include a fault or step. It always draws a number, so later choices stay the same."""
+        return self._random.random() < chance and (is_supported or chance >= 1)
 
     # ---- File sections ----
 
@@ -156,17 +155,12 @@ class _DrillBuilder:
             None if table.for_s is None else parse_timeout(self._resolve_value("for_s", table.for_s), "faults.for_s")
         )
         targets = self._targets.expand(table.target)
-        is_optional = table.noise and table.chance < 1
-        faults = [
-            PlannedFault(table.kind, one, options, for_s, table.noise, table.victim, is_optional) for one in targets
-        ]
-        if not self._roll_chance(table.chance):
-            self._skipped_faults += faults if table.chance else ()
+        if not self._roll_chance(table.chance, is_supported=table.kind not in self._unsupported.fault_kinds):
             return []
         if table.truth is not None:
             true = self._true_cause(table.truth, [target for target in targets if target in self._members])
             self._truth.append(replace(true, faults=tuple(fault_key(table.kind, target) for target in targets)))
-        return faults
+        return [PlannedFault(table.kind, target, options, for_s, table.noise, table.victim) for target in targets]
 
     def _true_cause(self, table: TrueCauseTable, targets: Sequence[str]) -> TrueCause:
         subjects = tuple(targets) if table.subjects is None else self._targets.expand_all(table.subjects)
@@ -182,7 +176,7 @@ class _DrillBuilder:
             )
             wait_s, until = parse_seconds(table.wait_s, "steps.wait_s"), self._build_conditions(table.until)
             keys = tuple(key for value in arguments.values() for key in state_keys_in(value))
-            if self._roll_chance(table.chance):
+            if self._roll_chance(table.chance, is_supported=table.action not in self._unsupported.actions):
                 steps += [
                     ScriptStep(table.action, arguments | member, wait_s, until, table.asks, keys) for member in members
                 ]
