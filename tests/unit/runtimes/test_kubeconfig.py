@@ -16,6 +16,7 @@ import pytest
 
 from drillyard.errors import DrillyardError, Misuse
 from drillyard.runtimes.kubernetes import api, kubeconfig
+from drillyard.runtimes.kubernetes.credentials import fetch_credentials
 from drillyard.runtimes.kubernetes.plans import KubeLocation
 from drillyard.runtimes.kubernetes.transport import proxy_from_environment
 from tests.support.tls_files import write_certificate
@@ -116,6 +117,8 @@ def test_the_first_file_supplies_each_entry_and_the_base_of_its_paths(tmp_path):
         ({}, None),
         ({"token": "t", "exec": {"apiVersion": V1, "command": "false"}}, "Bearer t"),
         ({"token": "t", "tokenFile": "token"}, "Bearer filed"),
+        ({"token": "t", "tokenFile": "missing"}, "Bearer t"),
+        ({"token": "t", "auth-provider": {"name": "gcp", "config": {"expiry": None}}}, "Bearer t"),
         ({"username": "a", "password": "b"}, "Basic YTpi"),
         ({"auth-provider": {"name": "oidc", "config": {"id-token": "id"}}}, "Bearer id"),
     ],
@@ -136,6 +139,42 @@ def test_impersonation_and_server_name_through_a_proxy(serve, tmp_path):
     sent = [server.seen[0].get_all(f"Impersonate-{name}") for name in ("User", "Uid", "Group", "Extra-x%2Fy")]
     assert sent == [["me"], ["7"], ["a", "b"], ["z"]]
     assert [one["Authorization"] for one in proxy.seen] == [None]
+
+
+def test_an_https_proxy_is_checked_against_the_clusters_authority(serve, tmp_path):
+    proxy, own = serve(), (tmp_path / "cert.pem").read_text()
+    write_certificate(tmp_path, "other.test")
+    cluster = proxy.cluster | {"proxy-url": proxy.url}  # the mock tunnels to itself
+    with pytest.raises(api.KubernetesRefused, match="CERTIFICATE_VERIFY_FAILED"):
+        request(tmp_path, cluster, {})
+    assert not proxy.seen
+    (tmp_path / "cert.pem").write_text(own)
+    request(tmp_path, cluster, {"token": "t"})
+    assert [one["Authorization"] for one in proxy.seen] == [None, "Bearer t"]
+
+
+def test_an_authority_overrides_insecure_skip_tls_verify(serve, tmp_path):
+    insecure = {"insecure-skip-tls-verify": True}
+    request(tmp_path, serve().cluster | insecure, {})
+    with pytest.raises(api.KubernetesRefused, match="CERTIFICATE_VERIFY_FAILED"):
+        request(tmp_path, serve("other.test").cluster | insecure, {})
+
+
+def test_dates_are_names_and_the_last_duplicate_in_a_file_applies(tmp_path):
+    (path := tmp_path / "config").write_text(
+        "clusters: [{name: c, cluster: {server: old}}, {name: c, cluster: {server: new}}]\n"
+        "contexts: [{name: 2024-01-01, context: {cluster: c}}, {context: {cluster: c}}]"
+    )
+    assert kubeconfig.load_context(str(path), "2024-01-01").cluster.server == "new"
+    with pytest.raises(Misuse, match="no Kubernetes context was specified"):
+        kubeconfig.load_context(str(path), "")
+
+
+def test_a_repr_shows_no_secret(tmp_path):
+    user = {"token": "SECRET", "exec": {"apiVersion": V1, "command": "login", "args": ["SECRET"]}}
+    place = client(tmp_path, {"server": "s", "proxy-url": "http://me:SECRET@127.0.0.1"}, user).place
+    context = kubeconfig.load_context(place.kubeconfig, "x")
+    assert "SECRET" not in repr((context, context.user.plugin, asyncio.run(fetch_credentials(context))))
 
 
 def test_client_certificates(serve, tmp_path):
@@ -167,7 +206,9 @@ def test_a_plugin_runs_again_only_after_expiry_or_rejection(serve, tmp_path, cap
         ({"server": ""}, {}, "missing required field `server`"),
         ({"server": "ftp://127.0.0.1"}, {}, "its server is not"),
         ({"proxy-url": "ftp://me:SECRET@127.0.0.1"}, {}, "proxy-url is not"),
-        ({"insecure-skip-tls-verify": True}, {}, "both insecure-skip-tls-verify"),
+        ({}, {"client-certificate": "cert.pem", "client-key": "SECRET"}, "client-key file cannot be read"),
+        ({}, {"tokenFile": "missing"}, "missing cannot be read"),
+        ({}, {"exec": {"apiVersion": V1, "command": "echo", "env": [{"name": "A=SECRET"}]}}, "invalid character"),
         ({"certificate-authority": "key.pem"}, {}, "certificate-authority contains no"),
         ({}, {"client-certificate": "cert.pem"}, "no matching, unencrypted client-key"),
         ({}, {"client-key-data": "SECRET"}, "client-key-data is not valid base64"),
@@ -193,7 +234,6 @@ def test_errors_name_the_field_but_no_secret(serve, tmp_path, cluster, user, wor
         ("", "there is no context 'x'"),
         ("users: []\ntoken: SECRET: x", "line 2 is not valid YAML"),
         pytest.param("SECRET", "the top level", id="scalar"),
-        ("users: [{name: u}, {name: u}]", "user 'u' twice"),
         ("contexts: [{name: x, context: {cluster: c}}]", "cluster 'c', which no kubeconfig file defines"),
         pytest.param("#" * 101, "larger than", id="too large"),
     ],

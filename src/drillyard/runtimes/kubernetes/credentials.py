@@ -14,21 +14,21 @@ import msgspec
 from msgspec import Struct
 
 from drillyard.errors import RuntimeRefusal
-from drillyard.inputs.files import read_bytes, read_text
-from drillyard.runtimes.kubernetes.kubeconfig import Context, CredentialPlugin
+from drillyard.inputs.files import UnreadableInput, read_bytes, read_text
+from drillyard.runtimes.kubernetes.kubeconfig import Context, CredentialPlugin, Redacted, User
 from drillyard.system.waiting import CLOCK
 
 REREAD_S = 60.0  # token and certificate files are rotated in place
 PLUGIN_EXTENSION = "client.authentication.k8s.io/exec"
 
 
-class Credentials(Struct, frozen=True):
+class Credentials(Redacted, frozen=True):
     authorization: str = ""  # the value of the HTTP header
     key_pair: bytes = b""  # the client certificate and its key, in PEM format
     expires_at: float = math.inf
 
 
-class _PluginStatus(Struct, rename="camel"):
+class _PluginStatus(Redacted, frozen=True, rename="camel"):
     token: str | None = None
     client_certificate_data: str | None = None
     client_key_data: str | None = None
@@ -42,8 +42,7 @@ class _PluginOutput(Struct):
 async def fetch_credentials(context: Context) -> Credentials:
     """Return current credentials. As in kubectl, a plugin runs only if the user has no other credentials."""
     user = context.user
-    token = read_text(user.token_file) if user.token_file else user.token
-    authorization = _bearer(context, user.auth_provider.config["id-token"] if user.auth_provider else token)
+    authorization = _bearer(context, _read_token(user) or user.oidc_token)
     if user.username and not authorization:
         authorization = "Basic " + base64.b64encode(f"{user.username}:{user.password}".encode()).decode()
     certificate = _read_pem(context, "client-certificate", user.client_certificate_data, user.client_certificate)
@@ -53,6 +52,16 @@ async def fetch_credentials(context: Context) -> Credentials:
     return Credentials(authorization, certificate and certificate + b"\n" + key, CLOCK.now() + REREAD_S)
 
 
+def _read_token(user: User) -> str:
+    """Return the token in `tokenFile`, or `token` if that file is empty or unreadable."""
+    try:
+        return (user.token_file and read_text(user.token_file).strip()) or user.token
+    except UnreadableInput:
+        if not user.token:
+            raise
+        return user.token
+
+
 def read_authority(context: Context) -> bytes:
     """Return the cluster's CA certificates in PEM format, or b"" if the system's apply."""
     data, path = context.cluster.certificate_authority_data, context.cluster.certificate_authority
@@ -60,10 +69,11 @@ def read_authority(context: Context) -> bytes:
 
 
 def _read_pem(context: Context, name: str, data: str, path: str) -> bytes:
-    if path and not data:
-        return read_bytes(path)
     try:
-        return base64.b64decode(data)
+        return read_bytes(path) if path and not data else base64.b64decode(data)
+    except UnreadableInput:  # its message quotes the path, which may be a key that was pasted into the wrong field
+        fix = f"check the path and its permissions; for inline contents, use {name}-data"
+        raise context.error(f"its {name} file cannot be read", fix) from None
     except ValueError:
         raise context.error(f"{name}-data is not valid base64") from None
 
@@ -107,6 +117,8 @@ async def _run_plugin(context: Context, plugin: CredentialPlugin) -> tuple[int, 
             stdin=None if is_interactive else asyncio.subprocess.DEVNULL,
             stdout=asyncio.subprocess.PIPE,
         )
+    except ValueError:
+        raise context.error("its credential plugin has an invalid character in command, args or env") from None
     except OSError as error:
         problem = f"cannot run the credential plugin {plugin.command}: {error.strerror}"
         raise RuntimeRefusal(problem, plugin.install_hint.strip() or "install it, or check PATH") from error

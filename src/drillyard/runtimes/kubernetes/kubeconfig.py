@@ -26,7 +26,14 @@ T = TypeVar("T")
 _Entries = dict[tuple[str, str], tuple[Path, object]]  # (kind, name) -> the defining file and the entry's fields
 
 
-class ApiServer(Struct, frozen=True, rename="kebab", omit_defaults=True):
+class Redacted(Struct, frozen=True):
+    """A struct that may hold secrets. Its repr omits the fields, because pytest prints arguments in tracebacks."""
+
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}(...)"
+
+
+class ApiServer(Redacted, frozen=True, rename="kebab", omit_defaults=True):
     server: str
     tls_server_name: str = ""
     insecure_skip_tls_verify: bool = False
@@ -37,12 +44,12 @@ class ApiServer(Struct, frozen=True, rename="kebab", omit_defaults=True):
     extensions: tuple[dict[str, Any], ...] = ()
 
 
-class Variable(Struct, frozen=True):
+class Variable(Redacted, frozen=True):
     name: str
     value: str | None = None
 
 
-class CredentialPlugin(Struct, frozen=True, rename="camel"):
+class CredentialPlugin(Redacted, frozen=True, rename="camel"):
     command: str
     api_version: Literal[
         "client.authentication.k8s.io/v1",
@@ -56,12 +63,12 @@ class CredentialPlugin(Struct, frozen=True, rename="camel"):
     interactive_mode: Literal["Never", "IfAvailable", "Always"] = "IfAvailable"
 
 
-class AuthProvider(Struct, frozen=True):
+class AuthProvider(Redacted, frozen=True):
     name: str
-    config: dict[str, str] = field(default_factory=dict)
+    config: dict[str, Any] = field(default_factory=dict)
 
 
-class User(Struct, frozen=True, rename="kebab"):
+class User(Redacted, frozen=True, rename="kebab"):
     client_certificate: str = ""
     client_certificate_data: str = ""
     client_key: str = ""
@@ -76,6 +83,11 @@ class User(Struct, frozen=True, rename="kebab"):
     as_uid: str = ""
     as_groups: tuple[str, ...] = ()
     as_user_extra: dict[str, tuple[str, ...]] = field(default_factory=dict)
+
+    @property
+    def oidc_token(self) -> str:
+        provider = self.auth_provider
+        return str(provider.config.get("id-token") or "") if provider and provider.name == "oidc" else ""
 
 
 class _ContextEntry(Struct, frozen=True):
@@ -105,7 +117,7 @@ def load_context(paths: str, name: str) -> Context:
     entries: _Entries = {}
     for path in filter(os.path.exists, paths.split(os.pathsep)):
         entries = _read_entries(Path(path)) | entries
-    if ("context", name) not in entries:
+    if not name or ("context", name) not in entries:
         known = ", ".join(sorted(one for kind, one in entries if kind == "context"))
         raise Misuse(
             f"there is no context {short_repr(name)}" if name else "no Kubernetes context was specified",
@@ -119,24 +131,26 @@ def load_context(paths: str, name: str) -> Context:
 
 
 def _validate(context: Context) -> None:
-    cluster, user = context.cluster, context.user
-    if cluster.insecure_skip_tls_verify and (cluster.certificate_authority or cluster.certificate_authority_data):
-        raise context.error("it has both insecure-skip-tls-verify and a certificate-authority")
+    user = context.user
     if (user.as_uid or user.as_groups or user.as_user_extra) and not user.as_user:
         raise context.error("as-uid, as-groups and as-user-extra require `as`")
-    if (provider := user.auth_provider) and not (provider.name == "oidc" and provider.config.get("id-token")):
+    if user.auth_provider and not (user.oidc_token or user.token or user.token_file or user.plugin or user.username):
         raise context.error("auth-provider works only with an OIDC id-token", "use a credential plugin (`exec`)")
 
 
 def _read_entries(path: Path) -> _Entries:
     import yaml  # an optional dependency, which `api` reports if it is missing
 
+    class Loader(yaml.SafeLoader):
+        """Reads unquoted dates as strings, as kubectl does."""
+
+    Loader.add_constructor("tag:yaml.org,2002:timestamp", lambda _, node: node.value)
     text = read_text(path, MAX_BYTES)
     try:
         tree = msgspec.json.decode(text)  # PyYAML rejects JSON that is indented with tabs
     except (msgspec.DecodeError, RecursionError):
         try:
-            tree = next(iter(yaml.safe_load_all(text)), None)
+            tree = next(iter(yaml.load_all(text, Loader)), None)
         except (yaml.YAMLError, ValueError, RecursionError) as error:
             where = f"line {mark.line + 1}" if (mark := getattr(error, "problem_mark", None)) else "it"
             raise Misuse(f"{path} cannot be used: {where} is not valid YAML", FIX) from None
@@ -144,9 +158,7 @@ def _read_entries(path: Path) -> _Entries:
     entries: _Entries = {}
     for kind in _KINDS:
         for one in _convert(sections.get(f"{kind}s") or [], list[dict[str, Any]], path, f"{kind}s"):
-            name = _convert(one.get("name"), str, path, f"a name in {kind}s")
-            if (kind, name) in entries:
-                raise Misuse(f"{path} cannot be used: it defines the {kind} {short_repr(name)} twice", FIX)
+            name = _convert(one.get("name") or "", str, path, f"a name in {kind}s")
             entries[kind, name] = path, one.get(kind) or {}
     return entries
 

@@ -60,7 +60,7 @@ class ContextTransport(httpx2.AsyncBaseTransport):
             request.headers["Authorization"] = credentials.authorization
         if credentials.key_pair not in self._pools:
             self._pools[credentials.key_pair] = httpx2.AsyncHTTPTransport(
-                verify=_ssl_context(self._context, credentials.key_pair),
+                verify=_ssl_context(self._context, credentials),
                 proxy=_proxy(self._context, self.server),
                 limits=httpx2.Limits(max_connections=None),
                 socket_options=_KEEPALIVE,
@@ -89,8 +89,12 @@ def _impersonation_headers(user: User) -> Iterator[tuple[bytes, bytes]]:
 
 def _proxy(context: Context, server: httpx2.URL) -> httpx2.Proxy | None:
     url = context.cluster.proxy_url or proxy_from_environment(server)
+    tls = None
+    if url.lower().startswith("https://"):  # kubectl checks the proxy against the cluster's CA
+        tls = _ssl_context(context, Credentials())
+        tls.load_default_certs()
     try:
-        return httpx2.Proxy(url if "://" in url else f"http://{url}") if url else None
+        return httpx2.Proxy(url if "://" in url else f"http://{url}", ssl_context=tls) if url else None
     except (ValueError, httpx2.InvalidURL):
         source = "proxy-url" if context.cluster.proxy_url else f"{server.scheme.upper()}_PROXY"
         raise context.error(f"{source} is not an http, https or socks5 URL") from None
@@ -109,7 +113,7 @@ def proxy_from_environment(server: httpx2.URL) -> str:
     return proxies.get(server.scheme, "")
 
 
-def _ssl_context(context: Context, key_pair: bytes) -> ssl.SSLContext:
+def _ssl_context(context: Context, credentials: Credentials) -> ssl.SSLContext:
     if authority := read_authority(context):
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         tls.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # the CA may be an intermediate one
@@ -119,9 +123,9 @@ def _ssl_context(context: Context, key_pair: bytes) -> ssl.SSLContext:
             raise context.error("its certificate-authority contains no PEM certificate") from None
     else:
         tls = httpx2.create_ssl_context(verify=not context.cluster.insecure_skip_tls_verify)
-    if key_pair:
+    if credentials.key_pair:
         with tempfile.NamedTemporaryFile(buffering=0) as file:  # Python loads keys only from files; this one is private
-            file.write(key_pair)
+            file.write(credentials.key_pair)
             try:
                 tls.load_cert_chain(file.name, password=b"")
             except ssl.SSLError:
