@@ -209,6 +209,25 @@ def test_settings_that_the_node_cannot_honour_have_a_cause_and_a_fix(node, shell
 
 
 @pytest.mark.long
+def test_root_only_volumes_and_relays_only_cause_warnings(node, shell):
+    yard, volumes = named(shell, "root"), ("root-only-0", "root-only-1")
+    for name in volumes:
+        spec = {"storageClassName": "root-only", "capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"]}
+        spec["hostPath"] = {"path": f"/var/lib/kubelet/{name}-{os.getpid()}", "type": "DirectoryOrCreate"}
+        volume = {"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": name}, "spec": spec}
+        node.kubectl("create", "-f", "-", given=json.dumps(volume))
+    shell.env["STORAGE_CLASS"] = "root-only"
+    try:
+        assert (ran := up(node, yard, "--pd", "1", "--tikv", "1", "--relays")).code == exit_codes.OK, ran
+        assert all(text in ran.out + ran.err for text in ("--relays has no effect", "with POD_USER=0")), ran
+        assert yard("down").code == exit_codes.OK
+        ran = yard("up", "--timeout", "180")
+        assert (ran.code, "POD_USER" in ran.out + ran.err) == (exit_codes.OK, False), ran
+    finally:
+        node.kubectl("delete", "pv", *volumes, "--wait=false")
+
+
+@pytest.mark.long
 def test_a_drill_runs_without_noise_that_pods_cannot_inject(node, shell):
     shell.env["DRILLYARD_CONTEXT"] = node.context
     ran = shell("drill", "run", "host-dead", "--runtime", "kubernetes", "--operator", "expert", "--seed", "6", "--json")

@@ -35,6 +35,7 @@ class PodSettings(Struct, frozen=True):
     cpu_request: dict[Role, int] = field(default_factory=lambda: dict.fromkeys(Role, 100))  # in millicores
     cpu_limit: dict[Role, int] = field(default_factory=lambda: dict.fromkeys(Role, 0))
     user: int = 1000  # the user and group ID, or 0 for the image's own user
+    is_user_tentative: bool = False  # `user` is the default, and becomes 0 if it cannot write to the volumes
     pull_secrets: tuple[str, ...] = ()
     tolerations: tuple[dict[str, str], ...] = ()
 
@@ -50,6 +51,7 @@ def resolve_settings(before: PodSettings, images: ContainerImages | None) -> Pod
         cpu_request=_read_per_role("CPU", _parse_millicores, before.cpu_request),
         cpu_limit=_read_per_role("CPU_LIMIT", _parse_millicores, before.cpu_limit),
         user=_read("POD_USER", _parse_user, before.user),
+        is_user_tentative=before.is_user_tentative and not os.environ.get("POD_USER"),
         pull_secrets=_read("PULL_SECRETS", _list_of(_parse_name), before.pull_secrets),
         tolerations=_read("TOLERATIONS", _list_of(_parse_toleration), before.tolerations),
     )

@@ -36,7 +36,7 @@ from drillyard.runtimes import plan_files
 from drillyard.runtimes.cluster_ids import read_cluster_id
 from drillyard.runtimes.contract import AttachRequest, MemberRoute, Notify, UpRequest
 from drillyard.runtimes.home import Home, remove_data
-from drillyard.runtimes.kubernetes import adopted, kubeconfig, manifests, ownership, plans, pod_logs, records
+from drillyard.runtimes.kubernetes import adopted, kubeconfig, manifests, ownership, plans, pod_logs, records, volumes
 from drillyard.runtimes.kubernetes.api import KubernetesApi, KubernetesRefused
 from drillyard.runtimes.kubernetes.forwarding import forward_ports
 from drillyard.runtimes.kubernetes.members import PodControl
@@ -62,6 +62,7 @@ class KubernetesRuntime:
         self.home = home
         self._namespaces: dict[tuple[str, KubeLocation], Namespace] = {}
         self._adopted: dict[tuple[str, KubeLocation], adopted.AdoptedCluster] = {}
+        self._requests: dict[str, UpRequest] = {}  # passed from `prepare` to `start`, by cluster name
 
     def load_plan(self, name: str) -> KubernetesPlan | None:
         return plans.load(self.home.directory(name))
@@ -98,8 +99,6 @@ class KubernetesRuntime:
                 "the Kubernetes runtime does not support server executables or --port",
                 "remove those options, and select the servers with `--pd-image` and `--tikv-image`",
             )
-        if request.relays:
-            raise Misuse("the Kubernetes runtime does not support --relays", "use --runtime local for network faults")
         if before is not None:
             _check_same_location(before, request)
         usual = before.requested_topology if before else Topology.of(profile=KUBERNETES.profile)
@@ -110,6 +109,7 @@ class KubernetesRuntime:
         if before is None:
             existing = os.environ.get(NAMESPACE) or None if request.namespace is None else request.namespace
             namespace = manifests.namespace_of(name) if existing is None else manifests.check_namespace(existing)
+            settings = structs.replace(settings, is_user_tentative=existing is None and not os.environ.get("POD_USER"))
             place, owner = _resolve_location(request.context, namespace), secrets.token_hex(8)
             plan = KubernetesPlan(
                 self.home.directory(name), place, asked, settings, owner=owner, owns_namespace=existing is None
@@ -122,6 +122,7 @@ class KubernetesRuntime:
         if plan != before:
             with self.home.planning_lock():
                 plans.save(plan)
+        self._requests[name] = request
         return plan
 
     async def _check_change(self, before: KubernetesPlan, asked: Topology) -> None:
@@ -132,13 +133,24 @@ class KubernetesRuntime:
             raise plan_files.different_members_error(before.name, before.requested_topology, asked)
 
     async def start(self, plan: KubernetesPlan, notify: Notify) -> Deployment:
+        request = self._requests.pop(plan.name, UpRequest(plan.name))
+        if request.relays:
+            notify("warning: --relays has no effect on Kubernetes")
         with command_lock(plan.directory, "start"):
             namespace = self._managed_namespace(plan.name)
             await namespace.check_permissions()
             notify(f"namespace {plan.place.namespace} in context {plan.place.context}")
-            if await ownership.is_claimed(namespace.api, namespace.plan):
-                await run_shielded(namespace.remove(with_data=False))  # clear any stopped or stuck pods
-            await run_shielded(namespace.apply(lambda now: structs.replace(now, holds_stores=True), is_start=True))
+            await _recreate_objects(namespace, namespace.plan.settings)
+        # The wait is outside the lock, so that `down` works while an image is being pulled.
+        is_undecided = plan.settings.is_user_tentative
+        if is_undecided and (is_writable := await volumes.probe_write_access(namespace, request.timeout_s)) is not None:
+            settings = structs.replace(plan.settings, is_user_tentative=False)
+            if is_writable:
+                plans.update(plan.directory, lambda now: structs.replace(now, settings=settings))
+            else:
+                notify(f"warning: user {settings.user} cannot write to the volumes; restarting with POD_USER=0")
+                with command_lock(plan.directory, "start"):
+                    await _recreate_objects(namespace, structs.replace(settings, user=0))
         return await self.deployment(plan.name)
 
     async def start_remaining(self, name: str) -> None:
@@ -304,6 +316,14 @@ class KubernetesRuntime:
         report = StopReport(plan.name, stopped, (), left_objects=tuple(left), checked_containers=pods)
         report = remove_data(plan.directory, report) if delete_data and not left else report
         return replace(report, kept=(*report.kept, *kept))
+
+
+async def _recreate_objects(namespace: Namespace, settings: PodSettings) -> None:
+    if await ownership.is_claimed(namespace.api, namespace.plan):
+        await run_shielded(namespace.remove(with_data=False))  # clear any stopped or stuck pods
+    await run_shielded(
+        namespace.apply(lambda now: structs.replace(now, settings=settings, holds_stores=True), is_start=True)
+    )
 
 
 def _check_same_location(before: KubernetesPlan, request: UpRequest) -> None:
