@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import json
+from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 from drillyard.actions.executor import Record
-from drillyard.actions.requests import ActionResult, Request
+from drillyard.actions.requests import ActionResult, Outcome, Request
 from drillyard.faults.ledger import opened
 
 
@@ -16,3 +19,15 @@ def make_ledger_recorder(home: Path, deployment: str) -> Record:
             ledger.add_action(deployment, request.name, request.arguments, request.reason, *ended)
 
     return record
+
+
+def completed_runs(home: Path, deployment: str, action: str) -> Iterator[tuple[float, float, dict[str, Any]]]:
+    """Yield the start time, end time and arguments of each successful run of an action."""
+    with opened(home) as ledger:
+        rows = ledger.actions(deployment)
+    started: dict[str, float] = {}
+    for at, name, arguments, _, outcome, _ in rows:
+        if name == action and not outcome:
+            started[arguments] = at
+        elif name == action and outcome == Outcome.DONE and arguments in started:
+            yield started.pop(arguments), at, json.loads(arguments)

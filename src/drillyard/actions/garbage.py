@@ -13,6 +13,9 @@ if TYPE_CHECKING:
     from drillyard.access import ClusterAccess
 
 CLIENT_CACHE_S = 100.0  # client-go trusts its copy of the saved safe point for this long
+DEFAULT_KEEP_S = 900
+CLOCK_TOLERANCE_S = 2.0  # between this machine and PD
+CHOSEN_WITHIN_S = 10.0  # a run chooses its safe point right after it starts
 COMPACT_TIMEOUT_S = 120.0
 COLUMN_FAMILIES = ("write", "default", "lock")  # in this order, because compacting "write" creates garbage in "default"
 
@@ -24,14 +27,37 @@ async def _require_sole_collector(cluster: ClusterAccess, take_over: str | None)
     cluster.require_gc_permission()
     if not cluster.deployment.is_attached:
         return
-    current = (await cluster.pd.request("GET", "/gc/safepoint"))["gc_safe_point"]
-    own = await cluster.request_etcd("kv/range", {"key": etcd.encode_base64(etcd.OWN_SAFE_POINT_KEY)})
-    if current > max(etcd.decimal_values(own), default=0) and take_over != str(current):
+    listed = await cluster.pd.request("GET", "/gc/safepoint")
+    marker = await cluster.request_etcd("kv/range", {"key": etcd.encode_base64(etcd.OWN_SAFE_POINT_KEY)})
+    current, own = listed["gc_safe_point"], max(etcd.decimal_values(marker), default=0)
+    if current > own and take_over != str(current) and not _is_from_unmarked_run(cluster, listed, own):
         raise NotAllowed(
             f"garbage collection on {cluster.name!r} is refused: another collector set the GC safe point, and its "
             "clients may need older versions",
             f"ask the cluster's owner; if that collector is retired, add take_over={current}",
         )
+
+
+def _is_from_unmarked_run(cluster: ClusterAccess, listed: dict[str, Any], own: int) -> bool:
+    """True if a run in the audit log accounts for the GC safe point. Earlier releases left no marker in etcd.
+
+    `listed` is PD's list of safe points, and `own` is the marker's value.
+    """
+    from drillyard.actions.audit import completed_runs
+    from drillyard.clients.garbage_collection import GC_WORKER_SERVICE
+    from drillyard.clients.timestamps import physical_ms
+
+    services = {one["service_id"]: one["safe_point"] for one in listed.get("service_gc_safe_points") or ()}
+    requested, current = services.pop(GC_WORKER_SERVICE, 0), listed["gc_safe_point"]
+    is_held_back = current < requested and current in services.values()
+    chosen_s, own_s = physical_ms(requested if is_held_back else current) / 1000, physical_ms(own) / 1000
+    for started_at, ended_at, arguments in completed_runs(cluster.home, cluster.name, "run-gc"):
+        keep_s = float(arguments.get("keep_s", DEFAULT_KEEP_S))
+        earliest = started_at - keep_s - CLOCK_TOLERANCE_S
+        latest = min(ended_at, started_at + CHOSEN_WITHIN_S) - keep_s + CLOCK_TOLERANCE_S
+        if earliest <= chosen_s <= latest and not earliest <= own_s <= latest:
+            return True
+    return False
 
 
 async def _cost_of_gc(cluster: ClusterAccess, keep_s: float, take_over: str | None = None) -> ActionCost:
@@ -45,7 +71,7 @@ async def run_gc(
     cluster: ClusterAccess,
     keep_s: Annotated[
         int | float, "seconds of version history to keep; reads at older timestamps will fail", MinValue(0)
-    ] = 900,
+    ] = DEFAULT_KEEP_S,
     take_over: Annotated[str | None, "attached clusters only: the last GC safe point of a retired collector"] = None,
 ) -> dict[str, Any]:
     """Run garbage collection by advancing the GC safe point, but never past a service safe point.
