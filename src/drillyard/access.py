@@ -169,15 +169,31 @@ class ClusterAccess:
             )
         self.require_write_permission()
         self._check_tidb_known("writes are not allowed")
-        if self.deployment.has_txn_data:
+        has_txn_data = await self._has_txn_data()
+        if has_txn_data:
             raise NotAllowed(
                 f"raw writes to {self.name!r} are refused: {HAS_TXN_DATA}, and on API version 1 raw keys can become "
                 "region boundaries that its clients cannot decode",
                 "use a separate cluster for raw keys",
             )
-        if self.deployment.has_txn_data is None:
+        if has_txn_data is None:
             fix = f"run `drillyard verify{format_name_option(self.name)}` to find the cause"
             raise NotServed(f"writes are not allowed: {TXN_DATA_UNKNOWN}", fix)
+
+    async def _has_txn_data(self) -> bool | None:
+        """Search the whole cluster if the runtime's limited search has no result yet."""
+        deployment = self.deployment
+        if deployment.has_txn_data is not None:
+            return deployment.has_txn_data
+        from drillyard.clients.txn_search import TxnSearch, TxnSearchClient
+
+        await self.connect()
+        self.notify("searching all regions for transactional data")
+        members = (member.addresses for member in deployment.members)
+        with closing(
+            TxnSearchClient(deployment.pd_endpoints, self.cluster_id, members, self.resolve_address)
+        ) as client:
+            return await TxnSearch().finish(client)
 
     def require_gc_permission(self) -> None:
         """Raise NotAllowed unless the GC safe point may be advanced, as of the last `refresh`.

@@ -205,7 +205,9 @@ class AttachedRuntime:
         if pd and reach.first_failures != plan.first_failures:
             self._update_plan(plan, first_failures=reach.first_failures)
         has_txn_data = (
-            attachment.may_write and presence is TidbPresence.ABSENT and await self._has_txn_data(attachment, pd)
+            attachment.may_write
+            and presence is TidbPresence.ABSENT
+            and await self._has_txn_data(attachment, pd, listed)
         )
         return _ClusterSnapshot(
             environment.monotonic(),
@@ -218,10 +220,10 @@ class AttachedRuntime:
             bool(reach.undecided),
         )
 
-    async def _has_txn_data(self, attachment: Attachment, pd: str) -> bool | None:
+    async def _has_txn_data(self, attachment: Attachment, pd: str, listed: MemberListing) -> bool | None:
         tracker = self._txn_data[attachment.cluster_id]
         if pd and tracker.is_due:
-            await tracker.check([pd], attachment.cluster_id, _dial(attachment))
+            await tracker.check([pd], attachment.cluster_id, listed.members, _dial(attachment))
         return tracker.is_present
 
     async def _discover(self, plan: AttachedPlan) -> queries.DiscoveryResult:

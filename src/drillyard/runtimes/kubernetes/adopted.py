@@ -167,7 +167,9 @@ class AdoptedCluster:
             _configure_tls(adoption, pod_at)
             if found.pd and self._needs_txn_check(adoption) and self._txn_data.is_due:
                 async with forward_ports(self._api, pod_at) as route:
-                    await self._txn_data.check(plan.topology.pd_endpoints, found.cluster_id, route.resolve_address)
+                    await self._txn_data.check(
+                        plan.topology.pd_endpoints, found.cluster_id, adoption.members.values(), route.resolve_address
+                    )
         _configure_tls(adoption, (one for member in adoption.members.values() for one in member.addresses.values()))
         return Deployment(
             name=plan.name,
