@@ -11,8 +11,9 @@ from dataclasses import dataclass, field
 from drillyard.health.checks import CheckStatus, Readiness
 from drillyard.health.exits import ExitedMember
 from drillyard.health.log_lines import last_run_lines, parse_log_time
+from drillyard.health.replicas import required_voter_counts
 from drillyard.model.member import DeployedMember
-from drillyard.model.observation import Observation, ObservedStore, ObservedStores, Probe, store_at
+from drillyard.model.observation import Observation, ObservedCount, ObservedStore, ObservedStores, Probe, store_at
 from drillyard.model.topology import Role
 
 RECENT_S = 60.0  # log lines older than this are considered unrelated to the current problem
@@ -53,6 +54,19 @@ class DiagnosisInput:
     @property
     def tikvs(self) -> tuple[DeployedMember, ...]:
         return self.observation.started.members_with_role(Role.TIKV)
+
+    @property
+    def registered_tikvs(self) -> tuple[DeployedMember, ...]:
+        """The stores that PD lists, or all stores if its list is missing."""
+        if self.observation.cluster_answer(Probe.STORES, ObservedStores) is None:
+            return self.tikvs
+        return tuple(member for member in self.tikvs if self.store(member) is not None)
+
+    @property
+    def voter_counts(self) -> tuple[int, ...]:
+        """The voter counts that the placement rules require, or max-replicas if the rules could not be read."""
+        replicas = self.observation.cluster_answer(Probe.MAX_REPLICAS, ObservedCount)
+        return required_voter_counts(self.observation) or (() if replicas is None else (replicas.count,))
 
     def member_state(self, name: str) -> DeployedMember:
         seen = self.observation.answer(Probe.PROCESS, name, DeployedMember)

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from drillyard.health.causes import search
+from drillyard.health.causes import members, quorums, search
 from drillyard.health.causes.catalogue import CAUSES, NOT_IN_DRILLS, VERIFY_CAUSES
 from drillyard.health.causes.exit_rules import EXIT_RULES
 from drillyard.health.causes.search import find_root_cause
@@ -28,6 +28,7 @@ from drillyard.model.observation import (
     ObservedPdMember,
     ObservedPdMembers,
     ObservedPeer,
+    ObservedPlacement,
     ObservedProgress,
     ObservedRegion,
     ObservedRegions,
@@ -698,3 +699,29 @@ def test_every_verify_cause_has_a_rule_and_description():
     assert {rule.name for rule in (*EXIT_RULES, *STATE_RULES)} | {"out-of-memory"} == set(VERIFY_CAUSES)
     assert set(VERIFY_CAUSES) - set(CAUSES) == set(NOT_IN_DRILLS)
     assert all(meaning.endswith(".") and "{" not in meaning for meaning in CAUSES.values())
+
+
+def with_rules(*voter_counts: int) -> Change:
+    totals = ObservedPlacement(leaderless=0, voters=3, wanted=3, voter_counts=voter_counts)
+    return with_reading("pd0", Probe.PLACEMENT, totals)
+
+
+def test_placement_rules_decide_how_many_stores_are_needed() -> None:
+    cause = find_root_cause(Case("", (), (SHORT, with_rules(3, 5))).facts())
+    assert "5 replicas in some regions" in cause.text
+    assert "add-stores tikv=5" in cause.fix
+    overridden = (SHORT, with_rules(3), with_response(Probe.MAX_REPLICAS, ObservedCount(5)))
+    assert members.detect_too_few_stores(Case("", (), overridden).facts()) is None
+
+
+@pytest.mark.parametrize(("voters", "is_only_copy"), [((1,), True), ((1, 3), True), ((3,), False)])
+def test_placement_rules_decide_whether_a_store_may_hold_the_only_copy(voters, is_only_copy) -> None:
+    ends = (end("tikv1", line("Corruption: bad block", level="FATAL"), code=1),)
+    cause = find_root_cause(Case("", (), (gone("tikv1"), with_rules(*voters)), ends=ends).facts())
+    assert (cause.name, "or a backup" in cause.fix) == ("data-corrupted", is_only_copy)
+
+
+def test_stores_that_never_registered_cost_no_quorum() -> None:
+    new = [change for name in TIKVS[1:] for change in (gone(name), with_store_entry(name, gone=True))]
+    assert quorums.detect_lost_region_quorum(Case("", (), tuple(new)).facts()) is None
+    assert quorums.detect_lost_region_quorum(Case("", (), (*new, gone("tikv0"))).facts()).members == ("tikv0",)

@@ -17,10 +17,10 @@ from drillyard.health.facts import DiagnosisInput
 from drillyard.health.log_lines import last_run_lines, search_log
 from drillyard.health.survivability import compute_survivability
 from drillyard.model.member import Ability
-from drillyard.model.observation import ObservedCount, ObservedStores, Probe
+from drillyard.model.observation import ObservedStores, Probe
 from drillyard.model.topology import Role
 
-MAX_USUAL_REPLICAS = 5  # a higher max-replicas is more likely a mistake than a reason to start that many stores
+MAX_USUAL_REPLICAS = 5  # a higher count is more likely a mistake than a reason to start that many stores
 _FIXED_BY_REPLACE = {rule.name for rule in EXIT_RULES if rule.is_replaced}
 _LAST_RESORTS = {Role.PD: "force-new-cluster", Role.TIKV: "remove-failed-stores"}
 
@@ -70,10 +70,12 @@ def _advise_on_missing_copies(cause: Cause, facts: DiagnosisInput) -> Cause | No
     name = cause.members[0]
     role = Role.PD if any(pd.name == name for pd in facts.pds) else Role.TIKV
     others = [member.name for member in facts.observation.started.members_with_role(role) if member.name != name]
-    if not others or (role is Role.TIKV and _max_replicas(facts) == 1):
+    if not others or (role is Role.TIKV and 1 in facts.voter_counts):
         fix = f"keep all data directories, and ask the cluster's owner for {name}'s original data or a backup"
         if role is Role.PD:
             fix += "; without either, PD can be rebuilt from the stores (see the action `pd-recover`)"
+        if others and len(facts.voter_counts) > 1:
+            return replace(cause, data="some regions have a single voter, so it may hold their only copy", fix=fix)
         return replace(cause, data="no other member has a copy of its data", fix=fix)
     if facts.is_down or not compute_survivability(facts.observation).of(role).lost.count:
         return None
@@ -84,7 +86,7 @@ def _advise_on_missing_copies(cause: Cause, facts: DiagnosisInput) -> Cause | No
     else:
         fix = (
             "keep all data directories, and ask the cluster's owner whether the unavailable members or their disks can "
-            f"be brought back; the last resort can lose writes (see the action `{_LAST_RESORTS[role]}`)"
+            f"be brought back; the last resort can lose writes (see the action {_LAST_RESORTS[role]})"
         )
     return replace(cause, data="the available members have no quorum, and may lack the latest writes", fix=fix)
 
@@ -99,7 +101,7 @@ def _can_return(name: str, facts: DiagnosisInput) -> bool:
 
 
 def _advise_on_too_few_stores(cause: Cause, facts: DiagnosisInput) -> Cause:
-    wanted = _max_replicas(facts)
+    wanted = max(facts.voter_counts, default=None)
     if facts.is_attached or wanted is None or wanted > MAX_USUAL_REPLICAS:
         return cause
     return replace(cause, fix=f"add stores: `drillyard act add-stores tikv={wanted}{facts.option}`")
@@ -116,11 +118,6 @@ def _advise_on_lost_quorum(cause: Cause, facts: DiagnosisInput) -> Cause:
         return cause
     further = "if that fails, check the members' hosts and logs, and ask their owner whether the data can come back"
     return replace(cause, fix=f"{cause.fix}; {further}")
-
-
-def _max_replicas(facts: DiagnosisInput) -> int | None:
-    replicas = facts.observation.cluster_answer(Probe.MAX_REPLICAS, ObservedCount)
-    return None if replicas is None else replicas.count
 
 
 _ADVISERS: dict[str, Callable[[Cause, DiagnosisInput], Cause]] = {

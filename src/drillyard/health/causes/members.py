@@ -20,7 +20,6 @@ from drillyard.health.replicas import (
 )
 from drillyard.model.observation import (
     BAD_CERTIFICATE,
-    ObservedCount,
     ObservedDataPath,
     ObservedStore,
     ObservedStores,
@@ -147,13 +146,14 @@ def detect_low_space(facts: DiagnosisInput) -> RuleMatch | None:
 
 
 def detect_too_few_stores(facts: DiagnosisInput) -> RuleMatch | None:
-    """Detect that max-replicas exceeds the number of stores, so replication can never complete."""
-    wanted, stores = facts.observation.cluster_answer(Probe.MAX_REPLICAS, ObservedCount), len(facts.tikvs)
-    if wanted is None or wanted.count <= stores or not has_too_few_replicas(facts.observation):
+    """Detect that regions need more voters than there are stores, so replication can never complete."""
+    wanted, stores = max(facts.voter_counts, default=0), len(facts.tikvs)
+    if wanted <= stores or not has_too_few_replicas(facts.observation):
         return None
     noun = "store" if stores == 1 else "stores"
-    found = f"{wanted.count} replicas per region, but the cluster has only {stores} {noun}"
-    return RuleMatch(found=found, number=wanted.count)
+    scope = "per region" if len(facts.voter_counts) == 1 else "in some regions"
+    found = f"{wanted} replicas {scope}, but the cluster has only {stores} {noun}"
+    return RuleMatch(found=found, number=wanted)
 
 
 def _last_heartbeat_text(facts: DiagnosisInput, store: ObservedStore) -> str:

@@ -11,7 +11,6 @@ from drillyard.health.exits import describe_exit
 from drillyard.health.facts import DiagnosisInput
 from drillyard.health.survivability import compute_survivability
 from drillyard.model.observation import (
-    ObservedCount,
     ObservedPdMembers,
     Probe,
     SelfReportedHealth,
@@ -49,20 +48,20 @@ def detect_lost_region_quorum(facts: DiagnosisInput) -> RuleMatch | None:
     """Detect regions that have lost their quorum because stores have exited or are paused.
 
     This uses each region's peers if the region list was requested. Otherwise it compares the number of unavailable
-    stores with the replica count.
+    stores with the replica count. A store that PD does not list holds no replicas, so it is ignored.
     """
-    away = [tikv.name for tikv in facts.tikvs if facts.is_gone(tikv.name)]
+    registered = facts.registered_tikvs
+    away = [tikv.name for tikv in registered if facts.is_gone(tikv.name)]
     own = processes.detect_crashed(facts) or (processes.detect_killed(facts) if len(facts.tikvs) == 1 else None)
     if own is not None and set(away) <= set(own.members):
         return None  # leave this to the more informative cause `crashed` (or `killed`, in a single-store cluster)
     if facts.observation.cluster_reading(Probe.REGIONS) is not None:
         lost = compute_survivability(facts.observation).tikv.lost
         return RuleMatch(tuple(away), _describe_members(facts, away), 1) if away and lost.count else None
-    replicas = facts.observation.cluster_answer(Probe.MAX_REPLICAS, ObservedCount)
-    if replicas is None and len(facts.tikvs) > 3:
+    if not facts.voter_counts and len(registered) > 3:
         return None
-    count = min(replicas.count if replicas is not None else 3, len(facts.tikvs))
-    stores = {member.name: facts.store(member) for member in facts.tikvs}
+    count = min(max(facts.voter_counts, default=3), len(registered))
+    stores = {member.name: facts.store(member) for member in registered}
     holding = [name for name in away if (store := stores[name]) is None or store.region_count]
     missing = len(holding) - (count - quorum(count))
     return RuleMatch(tuple(away), _describe_members(facts, away), missing) if count and missing > 0 else None

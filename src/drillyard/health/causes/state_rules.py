@@ -233,7 +233,7 @@ STATE_RULES: tuple[StateRule, ...] = (
     ),
     StateRule(
         "too-few-stores",
-        "Replicas are missing because max-replicas is greater than the number of stores.",
+        "Replicas are missing because max-replicas or a placement rule requires more stores than exist.",
         members.detect_too_few_stores,
         "PD is configured for {found}",
         f"{NO_DATA_LOST}, but regions are under-replicated, so the cluster tolerates fewer failures",
