@@ -98,6 +98,7 @@ class PdApi:
         self._member: HttpClient | None = None  # reads the metrics if this client is for a single member
         self._gauges = SharedRead(self._fetch_region_gauges, lambda _: GAUGE_INTERVAL_S, retry_s=GAUGE_INTERVAL_S)
         self._rules = SharedRead(self._fetch_rules, lambda found: found[0] // RULES_PER_S)
+        self._long_lists: dict[str, tuple[int, float]] = {}  # length, and when the gauges will have caught up
         self.listed_regions = 0  # running total for `regions` and `regions_in_check`
 
     @classmethod
@@ -257,7 +258,11 @@ class PdApi:
     async def regions_in_check(self, kind: str) -> RegionList:
         """Read `/regions/check/<kind>`. PD builds the whole list, so check `region_gauge` first on a large cluster."""
         listed = await self._read_region_list(f"/regions/check/{kind}")
-        self.listed_regions += listed.count
+        # A list can outgrow its gauge when an outage begins. Charging it in full would suspend the probes for
+        # minutes, so its length is remembered instead, which keeps it from being requested again.
+        self.listed_regions += min(listed.count, SHORT_LIST)
+        if listed.count > SHORT_LIST:
+            self._long_lists[kind] = listed.count, self._clock.monotonic() + 2 * GAUGE_INTERVAL_S
         return listed
 
     async def sample_regions_in_check(self, kind: str) -> RegionList:
@@ -281,7 +286,8 @@ class PdApi:
         gauges, name = await self._gauges(), f"{kind.removesuffix('-region')}-region"
         if name not in gauges:
             raise CallFailed(calls.MALFORMED, f"PD's metrics have no {name}-count")
-        return gauges[name]
+        length, expires_at = self._long_lists.get(kind, (0, 0.0))
+        return max(gauges[name], length if self._clock.monotonic() < expires_at else 0)
 
     async def _fetch_region_gauges(self) -> dict[str, int]:
         client = self._member or await self._connect_to_leader()

@@ -7,6 +7,8 @@ with a match. If it runs out of budget, it resumes in a later probe cycle.
 
 from __future__ import annotations
 
+import math
+from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress
 
@@ -20,6 +22,7 @@ from drillyard.probes.readings import unavailable_stores
 
 SEARCHED_REGIONS_PER_S = 200
 SEARCH_BURST = 8000
+MAX_CONFIRMED_REGIONS = 5
 
 
 class LostQuorumSearch:
@@ -27,6 +30,8 @@ class LostQuorumSearch:
         self._budget = RegionBudget(SEARCHED_REGIONS_PER_S, SEARCH_BURST)
         self._away: set[int] = set()
         self._cleared: set[int] = set()  # stores that had no match
+        self._is_partial = False  # a cleared store had more regions than were read
+        self._attempts = Counter[int]()  # failed requests by store ID
         self._found: tuple[ObservedRegion, ...] = ()
         self._source = (0, 0)  # the ID and region count of the store that had the matches
 
@@ -36,29 +41,50 @@ class LostQuorumSearch:
         away = {store.store_id for store in stores}
         if not away <= self._away:
             self._cleared.clear()
+            self._attempts.clear()
+            self._is_partial = False
         self._away = away
+        self._found = tuple(region for region in self._found if not region.has_quorum_without(away))
         if not away or not all(region.has_quorum_without(away) for region in known):
             return ()
-        self._found = tuple(region for region in self._found if not region.has_quorum_without(away))
-        if not self._found or self._source not in {(store.store_id, store.region_count) for store in stores}:
+        if not self._found or self._is_outdated(stores):
             with suppress(CallFailed):  # the unread regions are reported as unchecked
                 await self._search(pd, stores, _count_harmless_failures(seen))
+        if self._found and self._is_outdated(stores):
+            with suppress(CallFailed):
+                await self._confirm(pd)
         return self._found
+
+    def _is_outdated(self, stores: Sequence[ObservedStore]) -> bool:
+        return self._source not in {(store.store_id, store.region_count) for store in stores}
+
+    async def _confirm(self, pd: PdApi) -> None:
+        """Forget the matches if a few of them have all recovered. Listing them again may have to wait for minutes."""
+        for before in self._found[:: math.ceil(len(self._found) / MAX_CONFIRMED_REGIONS)]:
+            region = await pd.region(before.region_id)
+            if region is not None and not region.has_quorum_without(self._away):
+                return
+        self._found = ()
 
     async def _search(self, pd: PdApi, stores: Sequence[ObservedStore], spare: int) -> None:
         left = [store for store in stores if store.store_id not in self._cleared]
-        left.sort(key=lambda store: (-store.leader_count, store.region_count))
+        left.sort(key=lambda store: (self._attempts[store.store_id], -store.leader_count, store.region_count))
         for position, store in enumerate(left):
             # The last `spare` stores cannot break the quorum of a fully replicated region on their own.
-            if self._budget.wait_s or (len(left) - position <= spare and not store.leader_count and not self._found):
+            is_harmless = len(left) - position <= spare and not any(one.leader_count for one in left[position:])
+            if self._budget.wait_s or (is_harmless and not self._is_partial and not self._found):
                 return
             self._budget.spend(store.region_count)
-            regions = map(response_parsing.parse_region, (await pd.regions_on_store(store.store_id)).entries)
+            self._attempts[store.store_id] += 1
+            listed = await pd.regions_on_store(store.store_id)
+            del self._attempts[store.store_id]
+            regions = map(response_parsing.parse_region, listed.entries)
             self._found = tuple(region for region in regions if not region.has_quorum_without(self._away))
             if self._found:
                 self._source = store.store_id, store.region_count
                 return
             self._cleared.add(store.store_id)
+            self._is_partial |= len(listed.entries) < listed.count
 
 
 def _count_harmless_failures(seen: Observation) -> int:

@@ -11,9 +11,9 @@ cluster, the length of each list is first read from PD's metrics, and a long lis
 from __future__ import annotations
 
 import asyncio
-from collections import defaultdict
-from collections.abc import Collection, Iterable, Sequence
-from dataclasses import replace
+from collections import defaultdict, deque
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
@@ -39,6 +39,7 @@ EXAMPLE_REGIONS = 128  # regions to search for examples when a list is too long 
 MAX_COUNTED_RANGES = 32  # key ranges with their own voter count; each costs one request
 RECOUNTS = 3
 SAMPLED_REGIONS_PER_S = 200
+MAX_REVISITS = 4  # requests per cycle for regions that were affected when a long list was sampled
 MAX_TRANSIENT_REGIONS = 100
 RECHECK_PAUSES_S = (0.05, 0.15, 0.3, 0.5, 0.5)
 
@@ -59,21 +60,27 @@ async def is_lag_transient(seen: Observation, pd: PdApi, regions: Iterable[Obser
     return True
 
 
+@dataclass(frozen=True, slots=True)
+class _Sample:
+    """The start keys of the sampled regions, by whether a voter was affected when they were last read."""
+
+    affected: deque[bytes]
+    others: deque[bytes]
+
+
 class LongListSamples:
-    """Reads the start of long region lists, which PD returns in random order. A longer list is read less often."""
+    """The latest sample of each long list, which PD returns in random order. A longer list is read less often."""
 
     def __init__(self) -> None:
-        self._budgets: dict[Probe, RegionBudget] = defaultdict(lambda: RegionBudget(SAMPLED_REGIONS_PER_S))
-        self._samples: dict[Probe, Sequence[Any]] = {}
+        self.budgets: dict[Probe, RegionBudget] = defaultdict(lambda: RegionBudget(SAMPLED_REGIONS_PER_S))
+        self.latest: dict[Probe, _Sample] = {}
 
-    async def read(self, pd: PdApi, check: Probe, length: int) -> RegionList:
-        if not self._budgets[check].wait_s:
-            self._budgets[check].spend(length)
-            self._samples.pop(check, None)
-            self._samples[check] = (await pd.sample_regions_in_check(check)).entries
-        if check not in self._samples:
-            raise CallFailed(calls.TIMED_OUT, f"PD did not list the {length} regions, and is not asked again yet")
-        return RegionList(length, self._samples[check])
+
+def _has_affected_voter(check: Probe, entry: Any, region: ObservedRegion, required: RequiredVoters) -> bool:
+    if check in (Probe.MISS_PEER, Probe.LEARNER_PEER):
+        return region.count_voters() < required.for_region(*parse_key_range(entry))
+    late = region.down if check is Probe.DOWN_PEER else region.pending
+    return any(peer.peer_id in late for peer in region.voters)
 
 
 class ReplicationProbe:
@@ -119,7 +126,10 @@ class ReplicationProbe:
                 return ObservedCount(0)
             if length > SHORT_LIST:
                 return await self._estimate_long_list(check, length)
-        listed = await self._pd.regions_in_check(check)
+        return await self._count_affected(check, await self._pd.regions_in_check(check))
+
+    async def _count_affected(self, check: Probe, listed: RegionList) -> ObservedCount:
+        """Count the listed regions in which a voter is affected, extrapolating if only a part of the list was read."""
         regions = map(response_parsing.parse_region, listed.entries)
         if (
             check is Probe.PENDING_PEER
@@ -127,21 +137,12 @@ class ReplicationProbe:
             and await is_lag_transient(self._seen, self._pd, regions)
         ):
             return ObservedCount(0)
-        return await self._count_affected(check, listed)
-
-    async def _count_affected(self, check: Probe, listed: RegionList) -> ObservedCount:
-        """Count the listed regions in which a voter is affected, extrapolating if only a part of the list was read."""
         if not listed.entries:
             return ObservedCount(listed.count)
         required, affected, stores = await self._required(), list[int](), set[int]()
         for entry in listed.entries:
             region = response_parsing.parse_region(entry)
-            if check in (Probe.MISS_PEER, Probe.LEARNER_PEER):
-                is_affected = region.count_voters() < required.for_region(*parse_key_range(entry))
-            else:
-                late = region.down if check is Probe.DOWN_PEER else region.pending
-                is_affected = any(peer.peer_id in late for peer in region.voters)
-            if is_affected:
+            if _has_affected_voter(check, entry, region, required):
                 affected.append(region.region_id)
                 stores |= response_parsing.lagging_store_ids(entry) & {peer.store_id for peer in region.voters}
         count = max(len(affected), listed.count * len(affected) // len(listed.entries))
@@ -159,7 +160,36 @@ class ReplicationProbe:
             return replace(examples, count=max(examples.count, min(length, totals.wanted - totals.voters)))
         if examples.count or not may_be_learners:
             return replace(examples, count=length)
-        return await self._count_affected(check, await self._samples.read(self._pd, check, length))
+        if not self._samples.budgets[check].wait_s:
+            return await self._take_sample(check, length)
+        if check not in self._samples.latest:
+            raise CallFailed(calls.TIMED_OUT, f"PD did not list the {length} regions, and is not asked again yet")
+        return await self._revisit_sample(check, length, self._samples.latest[check])
+
+    async def _take_sample(self, check: Probe, length: int) -> ObservedCount:
+        required, sample = await self._required(), _Sample(deque(), deque())
+        self._samples.budgets[check].spend(length)
+        self._samples.latest.pop(check, None)
+        listed = await self._pd.sample_regions_in_check(check)
+        for entry in listed.entries:
+            is_affected = _has_affected_voter(check, entry, response_parsing.parse_region(entry), required)
+            (sample.affected if is_affected else sample.others).append(parse_key_range(entry)[0])
+        if listed.entries:
+            self._samples.latest[check] = sample
+        else:  # the gauge was out of date, and the request cost PD nothing
+            del self._samples.budgets[check]
+        return await self._count_affected(check, listed)
+
+    async def _revisit_sample(self, check: Probe, length: int, sample: _Sample) -> ObservedCount:
+        """Read some sampled regions and their neighbours again, because the sample can be many minutes old."""
+        size = len(sample.affected) + len(sample.others)
+        for starts in [sample.affected] * min(len(sample.affected), MAX_REVISITS) or [sample.others]:
+            found = await self._count_affected(check, RegionList(0, await self._pd.regions(EXAMPLE_REGIONS, starts[0])))
+            if found.count:
+                sample.affected.appendleft(starts.popleft())
+                return replace(found, count=max(found.count, length * len(sample.affected) // size))
+            sample.others.append(starts.popleft())
+        return ObservedCount(0)
 
     # ---- Totals ----
 
