@@ -9,6 +9,7 @@ from dataclasses import dataclass, field, replace
 import fix_steps as do
 from broken_members import FEW_FILES, HANG, STARVED
 
+from drillyard.health.findings import metrics
 from tests.support.pd_steps import PDS, STORES
 
 
@@ -26,6 +27,8 @@ class Case:
     tikv: int = 3
     pd_config: Mapping[str, object] = field(default_factory=dict)
     tikv_config: Mapping[str, object] = field(default_factory=dict)
+    has_tls: bool = False  # one PD process and one store process
+    is_advice_first: bool = False  # the fix asks for its commands to be run last
     wait_s: float | None = None  # for causes that only `verify --wait` reports
 
 
@@ -91,6 +94,16 @@ EXITS = [
     defect("cpu-starved", do.install(STARVED), "restart tikv1", wait_s=8),
     defect("data-in-use", do.install(do.SECOND_SERVER)),
     defect("near-limit", do.install(do.LEAKED_FILES), "restart tikv1"),
+    defect("timestamp-race", do.install("sys.exit('failed to get timestamp from PD')")),
+    Case("other-release", [STOP, do.outdate_keeper, TRY_START], ["down", "up"], runtime="local", pd=1),
+    Case(
+        "bad-certificate",
+        [do.issue_certificate(-2, -1)],
+        advice=[do.issue_certificate(-1, 1)],
+        runtime="local",
+        has_tls=True,
+        is_advice_first=True,
+    ),
 ]
 DATA = [
     Case("data-corrupted", [fault("corrupt tikv1")], ["replace tikv1"]),
@@ -180,6 +193,9 @@ LINKS_AND_DISKS = [
     ),
     Case("clock-jump", [fault("clock-ahead $leader --ahead-s 90")], advice=[HEAL], says="NTP"),
     Case("clock-drift", [do.shift_clock], advice=[do.unpatch], says="NTP"),
+    Case("machine-slept", [fault("cut tikv1 --peer clients --for 40s"), do.suspend_soon], wait_s=8),
+    Case("not-surveyed", [do.block_metrics], advice=[do.unpatch], says="proxy"),
+    Case("critical-error", [do.export(metrics.CRITICAL_ERRORS, 1)], advice=["restart tikv1"]),
 ]
 SPACE = [
     Case("disk-full", each(fault("low-space {} --left-mb 1")), advice=each("act grow-disk member={}")),
@@ -238,10 +254,22 @@ SCHEDULING = [
         tikv=4,
     ),
     Case("settings-differ", [ENTRY_SIZE.format("4MiB")], advice=[ENTRY_SIZE.format("8MiB")], says=ASK),
+    Case(
+        "versions-differ",
+        [do.install_version("8.5.99"), "restart tikv1"],
+        advice=each("restart {}", STORES[::2]),
+        says=ASK,
+    ),
 ]
 APPLICATIONS = [
     Case("locks-left", [fault("lock-left orders:")], advice=["act end-transactions --yes"], says=ASK),
     Case("long-transaction", [fault("batch orders: --ttl-s 20")], advice=[HEAL], says="wait"),
+    Case(
+        "resolved-ts-stuck",
+        [do.export(metrics.RESOLVED_TS_GAP, 7_200_000), do.export(metrics.RESOLVED_TS_REGION, 2)],
+        advice=[do.unpatch],
+        says=ASK,
+    ),
     Case("hot-key", [fault("job app --keys 1 --clients 6 --rate 6")], advice=[STOP_JOB], says=ASK),
     Case(
         "entry-too-large",
@@ -262,6 +290,7 @@ APPLICATIONS = [
 ATTACHED = [
     replace(case, provoke=[do.attach, *case.provoke], when="attached")
     for case in (
+        Case("tiflash-down", [do.register_tiflash, 30], advice=[do.start_tiflash], says="on its host"),
         Case("pd-down", ["kill pd1"], advice=["start pd1"], says="log on its host"),
         Case("store-down", ["kill tikv1"], advice=[START], says="log on its host"),
         Case("pd-quorum-lost", each("kill {}", PDS[:2]), advice=each("start {}", PDS[:2]), says=ASK),
@@ -284,14 +313,9 @@ CASES = [*EXITS, *DATA, *MEMBERSHIP, *LINKS_AND_DISKS, *SPACE, *SCHEDULING, *APP
 
 NOT_PROVOKED = {
     **dict.fromkeys(("missing-image", "unbound-claim", "unschedulable", "crash-loop"), "needs Kubernetes"),
-    **dict.fromkeys(("pod-rejected", "limit-unsupported", "volume-not-writable"), "needs Kubernetes"),
-    "removed": "needs Docker",
-    "timestamp-race": "only a real TiKV exits this way",
-    "tiflash-down": "needs a real PD with a TiFlash store",
-    "other-release": "needs a second installation; test_upgrade.py runs the fix and checks the data",
-    "bad-certificate": "needs a cluster with TLS; test_bad_certificates.py follows the fix",
-    "machine-slept": "the process that runs the checks would have to be suspended, and here that is the test",
-    "versions-differ": "all emulated members report the same version",
-    "resolved-ts-stuck": "emulated stores do not export this metric",
-    "critical-error": "an emulated store exits as soon as it counts one",
+    **dict.fromkeys(
+        ("pod-rejected", "limit-unsupported", "volume-not-writable"),
+        "needs Kubernetes; test_kubernetes.py follows the fix",
+    ),
+    "removed": "needs Docker; test_compose_failures.py follows the fix",
 }

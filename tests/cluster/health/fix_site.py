@@ -51,10 +51,12 @@ async def paste(scope: OperationContext, command: str) -> int:
 
 
 class Site:
-    def __init__(self, cluster: ClusterAccess, folder: Path, patches: pytest.MonkeyPatch) -> None:
+    def __init__(self, cluster: ClusterAccess, folder: Path, patches: pytest.MonkeyPatch, tls_files=None) -> None:
         self.cluster, self.folder, self.patches = cluster, folder, patches
         self.viewed_as = cluster.name  # the name under which the cluster is diagnosed
         self.pd_leader = ""
+        self.tls_files = tls_files
+        self.tasks: list[asyncio.Task[None]] = []  # they run until the test ends
         self._old_version = 0
 
     async def run(self, *steps) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import re
 import shutil
@@ -12,12 +13,18 @@ import psutil
 from broken_members import broken
 from fix_site import paste
 
+from drillyard.clients.http import HttpClient
 from drillyard.drills.trial.setup import _split_at
+from drillyard.emulator.host.metrics import Registry
 from drillyard.emulator.tikv.engine import Engine
+from drillyard.emulator.version import EMULATED_VERSION
 from drillyard.model.topology import Role
 from drillyard.system import environment
+from drillyard.system.waiting import Clock
+from drillyard.wire import metapb, pdpb, services
 
 BROKEN = "tikv1"
+TIFLASH_ID = 9000
 # Lock the data directory before the server can.
 SECOND_SERVER = """
 import fcntl, os
@@ -25,6 +32,13 @@ from drillyard.emulator.host.data_directory import _LOCK_FILE
 directory = next(one.split("=", 1)[1] for one in arguments if one.startswith("--data-dir="))
 fcntl.flock(lock := os.open(f"{directory}/{_LOCK_FILE}", os.O_RDWR), fcntl.LOCK_EX)
 os.write(lock, str(os.getpid()).encode())
+"""
+OLD_KEEPER = """
+import os
+from drillyard.system import release
+if os.getppid() == {}:
+    os.environ[release.RELEASE_ENV_VAR] = "old"
+    release.exit_on_release_mismatch()
 """
 LEAKED_FILES = """
 import os, resource
@@ -122,6 +136,55 @@ def drop_raft_messages(site):
     site.patches.setattr(Engine, "_step", lambda *call: environment.current().pid() != pid and step(*call))
 
 
+def install_version(version):
+    return lambda site: site.patches.setattr("drillyard.emulator.tikv.server.EMULATED_VERSION", version)
+
+
+def export(name, value):
+    """Add a sample that only a real store produces to the broken member's metrics, until it is restarted."""
+
+    def step(site):
+        render = Registry.render
+        added = {site.cluster.member(BROKEN).pid: f"# TYPE {name} untyped\n{name} {value}\n".encode()}
+        site.patches.setattr(Registry, "render", lambda own: render(own) + added.get(environment.current().pid(), b""))
+
+    return step
+
+
+def block_metrics(site):
+    """Refuse requests for the broken member's metrics, as a proxy might."""
+    get, address = HttpClient.get, site.cluster.member(BROKEN).status_address
+
+    def filtered(client, path, **options):
+        return get(client, "/blocked" if (client.address, path) == (address, "/metrics") else path, **options)
+
+    site.patches.setattr(HttpClient, "get", filtered)
+
+
+def suspend_soon(site):
+    """Make the time since boot jump, which is how a process sees that the machine slept."""
+    since_boot = Clock.since_boot
+    asyncio.get_running_loop().call_later(2, site.patches.setattr, Clock, "since_boot", lambda own: since_boot(own) + 9)
+
+
+async def register_tiflash(site):
+    labels = [metapb.StoreLabel(key="engine", value="tiflash")]
+    store = metapb.Store(id=TIFLASH_ID, address="tiflash.invalid:3930", version=EMULATED_VERSION, labels=labels)
+    async with site.cluster.txn_client() as client:
+        await client.requests.pd.call(services.PD.PutStore, pdpb.PutStoreRequest(store=store))
+
+
+def start_tiflash(site):
+    async def send_heartbeats():
+        request = pdpb.StoreHeartbeatRequest(stats=pdpb.StoreStats(store_id=TIFLASH_ID, is_busy=True))
+        async with site.cluster.txn_client() as client:
+            while True:
+                await client.requests.pd.call(services.PD.StoreHeartbeat, request)
+                await asyncio.sleep(1)
+
+    site.tasks.append(asyncio.create_task(send_heartbeats()))
+
+
 def unpatch(site):
     site.patches.undo()
 
@@ -140,6 +203,16 @@ def install(defect="pass"):
 
 def overwrite_server(content: bytes):
     return lambda site: Path(install_server(site.folder)).write_bytes(content)
+
+
+def outdate_keeper(site):
+    """Make the broken member see the running keeper, but not a later one, as part of another release."""
+    keeper = psutil.Process(site.cluster.member("tikv0").pid).ppid()
+    install_server(site.folder, OLD_KEEPER.format(keeper))
+
+
+def issue_certificate(*days):
+    return lambda site: site.tls_files.issue("tikv", days=days)
 
 
 def kill_keeper(site):

@@ -11,6 +11,7 @@ import pytest
 from fix_cases import CASES, NOT_PROVOKED, Case
 from fix_site import BACKUP, ROWS, Site, commands_in, is_changing, paste
 from fix_steps import install_server
+from test_bad_certificates import TlsFiles
 
 from drillyard.access import OperationContext
 from drillyard.cli import exit_codes
@@ -53,11 +54,13 @@ async def follow_fix(case: Case, site: Site) -> None:
     assert len(changes) == len(case.changes), fix
     for command, expected in zip(changes, case.changes, strict=True):
         assert fnmatchcase(command, f"{expected} --name {site.viewed_as}")
+    first, last = (case.advice, []) if case.is_advice_first else ([], case.advice)
+    await site.run(*first)
     for command in commands_in(fix):
-        may_be_unhealthy = command.startswith(("verify", "status")) and case.advice
+        may_be_unhealthy = command.startswith(("verify", "status")) and last
         code = await paste(site.cluster.scope, command)
         assert code == exit_codes.OK or (may_be_unhealthy and code == exit_codes.NOT_READY), command
-    await site.run(*case.advice)
+    await site.run(*last)
     await until_async(is_gone, lambda: f"the cause to leave {seen}", PATIENCE_S, interval_s=3)
 
     await site.run(*case.afterwards)
@@ -72,10 +75,16 @@ async def follow_fix(case: Case, site: Site) -> None:
 @pytest.mark.parametrize("case", CASES, ids=lambda case: f"{case.runtime} {case.cause} {case.when}".strip())
 def test_the_fix_removes_the_cause_and_loses_nothing(case: Case, virtual_cluster, drillyard, tmp_path, monkeypatch):
     monkeypatch.setattr("drillyard.watch.observer.POLL_S", 1.0)  # polling dominates the cost of a virtual wait
+    tls_files = TlsFiles(tmp_path) if case.has_tls else None
 
     async def steps(cluster):
         with pytest.MonkeyPatch.context() as patches:
-            await follow_fix(case, Site(cluster, tmp_path, patches))
+            site = Site(cluster, tmp_path, patches, tls_files)
+            try:
+                await follow_fix(case, site)
+            finally:
+                for task in site.tasks:
+                    task.cancel()
 
     async def on_processes():
         async with OperationContext.for_home(drillyard.home).open_cluster("test") as cluster:
@@ -88,7 +97,8 @@ def test_the_fix_removes_the_cause_and_loses_nothing(case: Case, virtual_cluster
             topology = topology.with_config(member.name, case.pd_config if member.role is Role.PD else case.tikv_config)
         virtual_cluster(steps, topology)
     else:
-        options = ("--topology", str(drillyard.topology(case.pd, case.tikv)), "--tikv-binary", install_server(tmp_path))
+        path = tls_files.topology if tls_files else drillyard.topology(case.pd, case.tikv)
+        options = ("--topology", str(path), "--tikv-binary", install_server(tmp_path))
         assert drillyard("up", "--name", "test", *options).code == exit_codes.OK
         asyncio.run(on_processes())
 
