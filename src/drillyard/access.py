@@ -46,6 +46,7 @@ if TYPE_CHECKING:
 REQUEST_TIMEOUT_S = 2.0  # default timeout for one request to a member
 QUICK_S = 1.0
 ETCD_TIMEOUT_S = 5.0
+SEARCH_TIMEOUT_S = 10.0  # per request; one timeout would make a long search for transactional data fail
 MAX_STORES_QUERIED = 3  # stores to try when reading the API version, which is the same on all of them
 
 
@@ -191,7 +192,7 @@ class ClusterAccess:
         self.notify("searching all regions for transactional data")
         members = (member.addresses for member in deployment.members)
         with closing(
-            TxnSearchClient(deployment.pd_endpoints, self.cluster_id, members, self.resolve_address)
+            TxnSearchClient(deployment.pd_endpoints, self.cluster_id, members, self.resolve_address, SEARCH_TIMEOUT_S)
         ) as client:
             return await TxnSearch().finish(client)
 

@@ -35,9 +35,17 @@ _WRITE_GAUGE = re.compile(rb'\ntikv_engine_(estimate_num_keys|num_files_at_level
 class TxnSearchClient:
     """Sends the requests of a search. `members` holds each member's addresses, keyed by purpose."""
 
-    def __init__(self, pds: Sequence[str], cluster_id: int, members: Iterable[Mapping[str, str]], dial: Dial) -> None:
-        self._pd = PdClusterClient(pds, timeout_s=REQUEST_TIMEOUT_S, dial=dial, cluster_id=cluster_id)
-        self._channels = StoreChannels(REQUEST_TIMEOUT_S, dial)
+    def __init__(
+        self,
+        pds: Sequence[str],
+        cluster_id: int,
+        members: Iterable[Mapping[str, str]],
+        dial: Dial,
+        timeout_s: float = REQUEST_TIMEOUT_S,
+    ) -> None:
+        self.timeout_s = timeout_s
+        self._pd = PdClusterClient(pds, timeout_s=self.timeout_s, dial=dial, cluster_id=cluster_id)
+        self._channels = StoreChannels(self.timeout_s, dial)
         self._status_addresses = {one[Purpose.CLIENT.value]: one.get(Purpose.STATUS.value) for one in members}
         self._store_addresses: dict[int, str] = {}
         self._dial = dial
@@ -49,7 +57,7 @@ class TxnSearchClient:
 
     async def list_leading_stores(self) -> tuple[list[ObservedStore], int]:
         """Return the stores that lead regions, and the number of regions in the cluster."""
-        with closing(PdApi.for_member((await self._pd.leader()).address, self._dial, REQUEST_TIMEOUT_S)) as api:
+        with closing(PdApi.for_member((await self._pd.leader()).address, self._dial, self.timeout_s)) as api:
             regions = await api.region_count()
             return [store for store in await api.stores() if store.leader_count], regions
 
@@ -57,7 +65,7 @@ class TxnSearchClient:
         """Return the store's metrics, or nothing if they cannot be read."""
         if address := self._status_addresses.get(store.address):
             with suppress(CallFailed), closing(HttpClient(address, self._dial)) as client:
-                page = await client.get("/metrics", timeout_s=REQUEST_TIMEOUT_S)
+                page = await client.get("/metrics", timeout_s=self.timeout_s)
                 return page.body if page.status == 200 else b""
         return b""
 
@@ -144,7 +152,7 @@ class TxnSearch:
             self.is_finished, self.is_present, self.was_empty = True, False, True
 
     async def _scan_regions(self, client: TxnSearchClient, pauses_s: Sequence[float]) -> None:
-        gives_up_at, start, end = environment.monotonic() + REQUEST_TIMEOUT_S, self._next_key, self._next_key
+        gives_up_at, start, end = environment.monotonic() + client.timeout_s, self._next_key, self._next_key
         result = None
         for pause_s in pauses_s:
             await asyncio.sleep(pause_s)
