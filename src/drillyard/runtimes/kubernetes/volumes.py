@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from contextlib import suppress
 
 from drillyard.model.topology import Role
@@ -13,6 +14,8 @@ from drillyard.runtimes.kubernetes.namespace import POLL_S, Namespace
 from drillyard.system.waiting import CLOCK, Deadline
 
 LOG_LINES = 100
+# How real and emulated PD log EACCES. A container that has exited leaves no other evidence.
+_DENIED_IN_LOG = re.compile(rf"{DATA}\b.*permission denied|Permission denied: '{DATA}\b")
 _WRITE_TEST = ("/bin/sh", "-c", f"[ -w {VOLUME} ] || [ -w {DATA} ]")
 
 
@@ -27,7 +30,7 @@ async def probe_write_access(namespace: Namespace, timeout_s: float) -> bool | N
         with suppress(KubernetesRefused):  # the test failed, or the container has just exited
             if not member.running:
                 log = await pod_logs.tail(namespace, name, LOG_LINES, of_end=True)
-                return False if any(DATA in one and "permission denied" in one.lower() for one in log.lines) else None
+                return False if any(_DENIED_IN_LOG.search(line) for line in log.lines) else None
             if not member.pending:
                 if member.container and member.container.health == "healthy":  # in case a policy forbids exec
                     return True
