@@ -26,12 +26,16 @@ TiDB nor Prometheus. [Diagnosis accuracy](../internals/diagnosis-accuracy.md) sh
 | `fix` | What to do. Where only the owner of a service or setting can know, it says to ask them |
 
 A finding replaces its own symptoms. For example, a store with a hung disk is reported as `slow-disk` rather than as
-`store-disconnected`.
+`store-disconnected`. On an attached cluster, the `drillyard act` commands in a fix need `attach --allow-actions`.
 
-An orderly restart gives no finding for two minutes, although `verify` still fails while the member is down. On an
-attached cluster, a store's restart counts as orderly if its leaders were evicted first. A PD member gives no such sign,
-so `watch` allows it 30 s, and `verify` reports it at once. `verify` also reports a store that has lost all its leaders
-to an eviction and has not been restarted yet.
+## Rolling restarts
+
+While `drillyard restart --rolling` runs, a member that is restarting or not responding gives no finding. The command
+itself fails if the cluster does not recover within two minutes. `verify` still fails while a member is down.
+
+On an attached cluster, a store gets two minutes for a restart if its leaders are evicted, clients are served, and no
+other member is at fault. Nothing announces the restart of a PD member, so `watch` allows it 30 s, but a single `verify`
+reports it. Between the end of an eviction and the store's restart, `leaders-evicted` can appear.
 
 ## What Drillyard reads
 
@@ -55,6 +59,9 @@ LIMITS = f"""
   Use [Prometheus](../guides/monitoring.md) for those.
 - Locks are scanned only if all members run. With more than {MAX_LOCK_SCAN_REGIONS} regions, the scan covers the
   {MAX_SUSPECT_REGIONS} regions in which the stores report the oldest resolved timestamps. Emulated stores report none.
+- Of several failed health checks, only the first is diagnosed. The rules above apply regardless.
+- Thread pools are measured only on stores that are read twice. Real stores update RocksDB's stall time every 10 s, so
+  most readings miss it; flow control, which replaces those stalls by default, is always visible.
 - There are no rules for a host's own metrics. Real stores do not report their open files.
 - The thresholds are tested on emulated stores. `critical-error`, `resolved-ts-stuck`, `clock-drift`, and the signs from
   flow control, reads, latches, the coprocessor and thread pools are tested only on constructed input.

@@ -150,8 +150,10 @@ def test_an_attached_store_may_be_down_for_a_while_only_if_its_leaders_were_evic
             await own.act("stop", "tikv1")
             await asyncio.sleep(WATCH_S)
             assert opened == []
+            assert await scene.views[1].findings() == ()
 
             await scene.pd.stop_evicting_leaders(store_id)
             await until_async(lambda: f"store-down/tikv-{store_id}" in opened, "the incident opens")
+            assert [one.cause for one in await scene.views[1].findings()] == ["store-down"]
 
     asyncio.run(scenario())

@@ -19,7 +19,7 @@ from drillyard.clients.txn_locks import error_text
 from drillyard.wire import keys, kvrpcpb
 
 SCAN_BATCH_SIZE = 1000
-SAMPLED_LOCKS_PER_REGION, SAMPLED_TRANSACTIONS = 64, 16
+SAMPLED_LOCKS_PER_REGION, SAMPLED_TRANSACTIONS, CONCURRENT_SCANS = 64, 16, 16
 
 
 async def find_old_locks(client: TxnClient, older_s: float) -> list[kvrpcpb.LockInfo]:
@@ -43,15 +43,24 @@ async def sample_old_locks(client: TxnClient, older_s: float, region_starts: Ite
 
     The transactions whose locks have the longest TTL are chosen, because expired locks block nobody.
     """
-    oldest, found = await _timestamp_before(client, older_s), list[kvrpcpb.LockInfo]()
-    for start in region_starts:
-        found += (await _scan_lock_batch(client, keys.first_key_at_or_after(start), oldest, SAMPLED_LOCKS_PER_REGION))[
-            0
-        ]
+    oldest, slots = await _timestamp_before(client, older_s), asyncio.Semaphore(CONCURRENT_SCANS)
+
+    async def scan(key: bytes, limit: int) -> Sequence[kvrpcpb.LockInfo]:
+        async with slots:
+            return (await _scan_lock_batch(client, key, oldest, limit))[0]
+
+    async def scan_each(starts: Iterable[bytes], limit: int) -> list[kvrpcpb.LockInfo]:
+        scans = [asyncio.create_task(scan(key, limit)) for key in starts]
+        try:
+            return [lock for locks in await asyncio.gather(*scans) for lock in locks]
+        finally:
+            for task in scans:
+                task.cancel()
+
+    found = await scan_each(map(keys.first_key_at_or_after, region_starts), SAMPLED_LOCKS_PER_REGION)
     primaries = {lock.lock_version: lock.primary_lock for lock in sorted(found, key=lambda lock: -lock.lock_ttl)}
     chosen = list(primaries)[:SAMPLED_TRANSACTIONS]
-    for start_ts in chosen:
-        found += (await _scan_lock_batch(client, primaries[start_ts], oldest, 1))[0]
+    found += await scan_each((primaries[start_ts] for start_ts in chosen), 1)
     return [lock for lock in found if lock.lock_version in chosen]
 
 

@@ -208,7 +208,7 @@ class Problem:
     is_saved: bool = False  # if True, `evidence` is a directory; otherwise it explains why nothing was saved
     is_log_telling: bool = True  # True if `log_lines` may say more than the diagnosed cause does
     other_causes: tuple[Cause, ...] = ()  # of the exits that `cause` does not explain
-    restarting: tuple[str, ...] = ()  # members in an orderly restart, which gives no finding
+    restarting: tuple[str, ...] = ()  # members whose orderly restart may account for the failure
 
     def with_evidence(self, saved: SavedEvidence) -> Problem:
         return replace(self, evidence=saved.text, is_saved=saved.is_saved)

@@ -7,6 +7,8 @@ while the others still have a quorum.
 
 from __future__ import annotations
 
+from drillyard.health.checks import Readiness
+from drillyard.health.replicas import failed_writes
 from drillyard.model.member import DeployedMember, EndedBy
 from drillyard.model.observation import Observation, ObservedStores, Probe, store_at
 from drillyard.model.topology import Role, quorum
@@ -16,19 +18,37 @@ UNANNOUNCED_PD_RESTART_S = 30.0
 ROLLING_RESTART_LOCK = "rolling-restart.lock"  # in the cluster's directory; held by `restart --rolling`
 
 
-def find_restarting_members(seen: Observation, *, is_watching: bool = True) -> set[str]:
+def find_restarting_members(seen: Observation) -> set[str]:
     """Return the members that are restarting or have just restarted.
 
-    A restart is orderly only if one member of a role is down at a time, and the others can form a quorum. A single
-    observation does not show how long an attached PD member has been down, so that is excused only if `is_watching`.
+    A restart is orderly only if one member of a role is down at a time, and the others can form a quorum.
     """
     processes, found = seen.answers(Probe.PROCESS, DeployedMember), set[str]()
-    for role in Role if is_watching or not any(one.is_attached for one in processes.values()) else (Role.TIKV,):
+    for role in Role:
         members = [member for member in seen.started.members_with_role(role) if member.name in processes]
         down = sum(not processes[member.name].running or processes[member.name].paused for member in members)
         if down <= 1 and len(members) > quorum(len(members)):
             found.update(member.name for member in members if _is_restarting(seen, member, processes[member.name]))
     return found
+
+
+def find_restarts_behind_failure(seen: Observation, readiness: Readiness, *, is_watching: bool) -> tuple[str, ...]:
+    """Return the members whose orderly restart accounts for the failed health checks.
+
+    On an attached cluster, a recent start could also be a crash loop. There, a store's leaders must still be evicted,
+    clients must be served, and no other member may be at fault. A single observation does not show how long a PD
+    member has been down, so PD members count only if `is_watching`.
+    """
+    restarting, processes = find_restarting_members(seen), seen.answers(Probe.PROCESS, DeployedMember)
+    if not any(process.is_attached for process in processes.values()):
+        return tuple(sorted(restarting))
+    evicted = (seen.cluster_answer(Probe.STORES, ObservedStores) or ObservedStores(())).evicted
+    announced = {name for store_id, name in seen.store_names().items() if store_id in evicted}
+    if is_watching:
+        announced |= {pd.name for pd in seen.started.members_with_role(Role.PD)}
+    at_fault = {name for verdict in readiness.verdicts for name in verdict.members}
+    is_serving = not failed_writes(seen) and not any(one.failure for one in seen.readings_for(Probe.TIMESTAMPS))
+    return tuple(sorted(at_fault)) if is_serving and at_fault <= restarting & announced else ()
 
 
 def _is_restarting(seen: Observation, member: DeployedMember, process: DeployedMember) -> bool:

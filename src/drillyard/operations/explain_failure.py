@@ -27,7 +27,7 @@ from drillyard.health.report import (
     format_time_of_day,
     member_state_name,
 )
-from drillyard.health.restarts import find_restarting_members
+from drillyard.health.restarts import find_restarts_behind_failure
 from drillyard.model.deployment import Deployment, LogTail, format_name_option
 from drillyard.model.member import DeployedMember
 from drillyard.model.observation import Probe, Reading
@@ -60,6 +60,7 @@ async def explain(cluster: ClusterAccess, picture: ClusterStatus, pace: WaitTimi
     why = cause.text if cause is not None and cause.name != UNKNOWN else unmet[0]
     why += " (the cause is hidden during a trial)" if is_secret else ""
     verdict_words = "cannot be checked" if cause is not None and cause.name == addresses.NAME else "is not healthy"
+    restarting = find_restarts_behind_failure(picture.observation, picture.readiness, is_watching=False)
     return Problem(
         ending=ending,
         text=_format_cluster_down(deployment) if is_down else f"{deployment.name} {verdict_words}{waited}: {why}",
@@ -75,7 +76,7 @@ async def explain(cluster: ClusterAccess, picture: ClusterStatus, pace: WaitTimi
         is_down=is_down,
         is_log_telling=culprit is None or _log_is_relevant(culprit),
         other_causes=other_causes,
-        restarting=() if is_secret else tuple(sorted(find_restarting_members(picture.observation, is_watching=False))),
+        restarting=() if is_secret else restarting,
     )
 
 

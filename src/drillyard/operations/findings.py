@@ -19,6 +19,7 @@ from drillyard.model.member import DeployedMember
 from drillyard.model.topology import Role
 from drillyard.operations.explain_failure import fetch_log_tails
 from drillyard.operations.host_status import hosts_down
+from drillyard.operations.survey.source import essential_timeout_s
 from drillyard.runtimes.data_dirs import list_data_dirs
 from drillyard.runtimes.trial_lock import is_in_trial
 from drillyard.system.locks import is_held
@@ -43,6 +44,7 @@ async def survey_cluster(cluster: ClusterAccess, problem: Problem | None) -> Sur
 
     deployment = cluster.deployment
     causes = (problem.cause, *problem.other_causes) if problem and problem.cause else ()
+    is_rolling = is_held(deployment.directory / ROLLING_RESTART_LOCK)
     tls_paths = next((member.tls_paths for member in deployment.topology.members if member.tls_paths), ())
     if deployment.address_map:
         await cluster.connect()
@@ -57,7 +59,6 @@ async def survey_cluster(cluster: ClusterAccess, problem: Problem | None) -> Sur
             member.address,
             url=f"{'https' if tls_paths else 'http'}://{http_address}",
             is_active=member.running and not member.paused,
-            is_restarting=problem is not None and member.name in problem.restarting,
             tls_paths=tls_paths,
             host=await _inspect_host(cluster, member) if problem and not member.is_attached else SurveyedHost(),
         )
@@ -74,23 +75,27 @@ async def survey_cluster(cluster: ClusterAccess, problem: Problem | None) -> Sur
     if not deployment.is_up or deployment.is_foreign or any(cause.name in NOT_SURVEYED for cause in causes):
         return known
     await cluster.connect()
-    return _mark_rolling_restart(cluster, await take_survey(DirectSource(cluster), known))
-
-
-def _mark_rolling_restart(cluster: ClusterAccess, survey: Survey) -> Survey:
-    """Mark the running members that a rolling restart is working on."""
-    deployment = cluster.deployment
-    if deployment.is_attached:
-        evicted = [one for one in survey.stores if one.store.is_evicted and one.is_up]
-        recent = {one.name for one in deployment.members if cluster.clock.now() - one.began_at < RESTART_S}
-        current = [one for one in evicted if len(evicted) == 1 and (one.store.leaders or one.name in recent)]
-    elif is_held(deployment.directory / ROLLING_RESTART_LOCK):
-        current = [one for one in survey.members if one.is_active]  # handing over leadership involves them all
-        survey = replace(survey, is_pd_unread=False)
-    else:
+    survey = await take_survey(DirectSource(cluster, essential_timeout_s(known)), known)
+    restarting = set(problem.restarting if problem else ())
+    if is_rolling:  # handing over leadership involves every running member, and can interrupt any query
+        restarting |= {one.name for one in survey.members if one.is_active}
+        survey = replace(survey, unread=())
+    elif not deployment.is_attached:
         return survey
-    members = (replace(one, is_restarting=True) if one in current else one for one in survey.members)
-    return replace(survey, members=tuple(members))
+    elif problem is None:
+        restarting = _find_store_evicted_for_restart(cluster, survey)
+    return replace(survey, members=tuple(replace(one, is_restarting=one.name in restarting) for one in survey.members))
+
+
+def _find_store_evicted_for_restart(cluster: ClusterAccess, survey: Survey) -> set[str]:
+    """Return the only evicted store, if it has just restarted or is still handing over many leaders."""
+    evicted = [one for one in survey.stores if one.store.is_evicted]
+    if len(evicted) != 1:
+        return set()
+    share = sum(one.store.leaders for one in survey.stores) / len(survey.stores)
+    is_draining = evicted[0].store.leaders > share / 10 and survey.settings.get("schedule.leader-schedule-limit")
+    recent = {one.name for one in cluster.deployment.members if cluster.clock.now() - one.began_at < RESTART_S}
+    return {evicted[0].name} if is_draining or evicted[0].name in recent else set()
 
 
 async def _inspect_host(cluster: ClusterAccess, member: DeployedMember) -> SurveyedHost:

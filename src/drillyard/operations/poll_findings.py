@@ -17,7 +17,7 @@ from drillyard.errors import DrillyardError
 from drillyard.health.facts import WaitTiming
 from drillyard.health.incidents import IncidentChange, IncidentEvent
 from drillyard.health.report import ClusterStatus, Problem, ReportOutcome, agreed_pd_leader
-from drillyard.health.restarts import find_restarting_members
+from drillyard.health.restarts import find_restarts_behind_failure
 from drillyard.model.topology import Role
 from drillyard.operations.explain_failure import explain
 from drillyard.operations.findings import collect_findings
@@ -27,7 +27,7 @@ from drillyard.watch.watcher import Health, Watcher
 
 BASE_INTERVAL_S, INTERVAL_PER_STORE_S = 10.0, 0.25
 EARLY_FRACTION = 0.25  # the part of the interval that must pass before a survey is brought forward
-CONFIRM_AFTER_S = 3.0  # a new finding must be seen twice, this far apart, unless it explains a failed check
+CONFIRM_AFTER_S = 3.0  # a new finding must be seen twice, this far apart, unless a check has just failed
 SETTLE_S = 2.0  # how long a result of the health checks must last before it is diagnosed
 
 
@@ -119,4 +119,4 @@ async def explain_current_state(cluster: ClusterAccess, status: ClusterStatus) -
     # A member that exited earlier and was restarted is not a cause.
     now = replace(seen, started=replace(seen.started, since=seen.at))
     problem = await explain(cluster, replace(status, observation=now), WaitTiming(), ReportOutcome.NOT_READY)
-    return replace(problem, restarting=tuple(sorted(find_restarting_members(seen))))
+    return replace(problem, restarting=find_restarts_behind_failure(seen, status.readiness, is_watching=True))

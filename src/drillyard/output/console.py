@@ -47,6 +47,7 @@ from drillyard.operations.status import Connection, DeploymentStatus
 if TYPE_CHECKING:
     from rich.live import Live
 
+MAX_UNMET_SHOWN = 8  # per health check; --json lists them all
 NO_EVIDENCE_FIX = "check that the Drillyard home directory (DRILLYARD_HOME) is writable and has free space"
 STATUS_LABELS = {"holds": "passed", "violated": "failed", "unknown": "unknown"}
 MIN_TRUNCATED_WIDTH = 20
@@ -383,6 +384,8 @@ def _describe_server(row: MemberRow) -> str:
 
 def _describe_check(gate: HealthCheckRow) -> str:
     """Return the text to show next to a health check's status."""
+    if len(gate.lacks) > MAX_UNMET_SHOWN and not gate.is_waiting:
+        return "; ".join((*gate.lacks[:MAX_UNMET_SHOWN], f"and {len(gate.lacks) - MAX_UNMET_SHOWN} more"))
     return "waiting for earlier checks to pass" if gate.is_waiting else gate.text
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 
-from drillyard.health.findings.coverage import NOT_SURVEYED
+from drillyard.health.findings.coverage import INCOMPLETE
 from drillyard.health.findings.finding import ClusterFinding, Severity
 from drillyard.health.incidents import IncidentChange
 from drillyard.health.report import Problem
@@ -100,7 +100,7 @@ def track_findings(
                 opened.setdefault(seen.key, FindingEvent(IncidentChange.OPENED, seen))
             current.append(seen)
     events, present = list(opened.values()), {tracked.key for tracked in current}
-    unread = {tracked.subject for tracked in current if tracked.finding.cause == NOT_SURVEYED}
+    unread = {tracked.subject for tracked in current if tracked.finding.cause == INCOMPLETE}
     for absent in (tracked for key, tracked in known.items() if key not in present):
         was_checked = has_pd_leader and unread.isdisjoint(("", absent.subject))
         misses = absent.misses + (was_checked or absent.explains_failure)

@@ -194,7 +194,7 @@ LINKS_AND_DISKS = [
     Case("clock-jump", [fault("clock-ahead $leader --ahead-s 90")], advice=[HEAL], says="NTP"),
     Case("clock-drift", [do.shift_clock], advice=[do.unpatch], says="NTP"),
     Case("machine-slept", [fault("cut tikv1 --peer clients --for 40s"), do.suspend_soon], wait_s=8),
-    Case("not-surveyed", [do.block_metrics], advice=[do.unpatch], says="proxy"),
+    Case("diagnosis-incomplete", [do.block_metrics], advice=[do.unpatch], says="proxy"),
     Case("critical-error", [do.export(metrics.CRITICAL_ERRORS, 1)], advice=["restart tikv1"]),
 ]
 SPACE = [

@@ -8,6 +8,7 @@ from drillyard.faults import inject
 from drillyard.faults.fault import Fault, FaultRefused
 from drillyard.model.topology import Profile, Topology
 from drillyard.operations.host_status import memory_limit_of
+from drillyard.operations.rolling_restart import restart_all
 from drillyard.operations.survey import direct
 from drillyard.operations.up import verify
 from tests.support.current_findings import current_findings
@@ -159,5 +160,23 @@ def test_a_large_cluster_is_scanned_for_locks_only_in_suspect_regions(virtual_cl
             source, regions = direct.DirectSource(cluster), [one["id"] for one in await cluster.pd.regions(16)]
             assert await source.transactions([]) == ()
             assert [one.is_renewed for one in await source.transactions(regions)] == [True]
+
+    virtual_cluster(steps)
+
+
+def test_a_lock_scan_that_times_out_is_reported(virtual_cluster, monkeypatch):
+    monkeypatch.setattr(direct, "sample_old_locks", lambda *_: asyncio.sleep(60))
+
+    async def steps(cluster):
+        assert [one.cause for one in await current_findings(cluster)] == ["diagnosis-incomplete"]
+
+    virtual_cluster(steps)
+
+
+def test_a_finished_rolling_restart_excuses_no_failure(virtual_cluster):
+    async def steps(cluster):
+        report = await restart_all(cluster)
+        async with inject.temporary_fault(cluster, Fault("block-port", report.pd_leader), force=True):
+            assert (await current_findings(cluster))[0].subjects == (report.pd_leader,)
 
     virtual_cluster(steps)

@@ -10,6 +10,7 @@ import pytest
 from drillyard.health.causes.catalogue import ALL_CAUSES
 from drillyard.health.causes.cause import Cause
 from drillyard.health.findings import metrics
+from drillyard.health.findings.applications import describe_transaction
 from drillyard.health.findings.finding import Severity
 from drillyard.health.findings.metrics import MetricWindow, parse_metrics
 from drillyard.health.findings.rules import RULES, find_all
@@ -117,7 +118,9 @@ CASES = {  # rule -> (a survey that triggers it, a similar one that does not)
         lambda n: survey(config={f"schedule.store-limit.{i}.add-peer": 0.01 for i in range(5)}, short_regions=n), 3, 0
     ),
     "queued_writes": pages(f'{metrics.LOCK_QUEUE}{{type="waiters"}}', 500, 5),
-    "not_surveyed": pair(lambda passed: survey(member={"is_unread": True}, have_checks_passed=passed), True, False),
+    "diagnosis_incomplete": pair(
+        lambda passed: survey(member={"is_unread": True}, have_checks_passed=passed), True, False
+    ),
     "no_store_fits": pair(lambda zones: survey(SILENT, config=ISOLATED, zones=zones), "aabc", "abca"),
     "labels_ignored": (survey(zones="aabc"), survey(zones="abcd")),
     "leaders_evicted": (survey({"is_evicted": True}), survey({"is_evicted": True, **SILENT})),
@@ -190,7 +193,13 @@ def test_other_signs_of_the_same_causes():
 @pytest.mark.parametrize(
     ("page", "cause"),
     [
-        (f"{metrics.ENGINE_STALL} 5000", "write-stall"),
+        (f"{metrics.ENGINE_STALL} 900000", "write-stall"),
+        (f"{metrics.ENGINE_STALL} 1", None),
+        (f'{metrics.LOCK_QUEUE}{{type="waiters"}} 500\n{metrics.LOCK_QUEUE}{{type="keys"}} 400', None),
+        (
+            f'{metrics.THREAD_CPU}{{name="apply_0"}} 1.9\n{metrics.THREAD_CPU}{{name="apply_low_0"}} 0',
+            "store-overloaded",
+        ),
         (took(metrics.COMMAND_LATENCY, 1, labels='{type="raw_get"}'), "slow-requests"),
         (took(metrics.COMMAND_LATENCY, 1, labels='{type="scan"}'), None),
         (took(metrics.COPROCESSOR_WAIT, 1, labels='{req="select",type="all"}'), "store-overloaded"),
@@ -203,6 +212,10 @@ def test_signs_of_overload(page, cause):
     assert [finding.cause for finding in find_all(survey(page=page))] == ([cause] if cause else [])
 
 
+def test_locks_that_are_about_to_expire_are_no_sign_of_a_live_client():
+    assert not describe_transaction(73, [95, 95]).is_renewed
+
+
 def test_paused_checkers():
     assert found(survey(paused_checkers=("rule", "merge"), small_regions=50)) == [("repair-off",), ("merge-off",)]
 
@@ -210,13 +223,15 @@ def test_paused_checkers():
 def test_deliberate_layouts_give_no_finding():
     distant = survey({"leaders": 0}, member={"round_trips_s": {"tikv0": 0.3, "tikv1": 0.3}})
     assert found(distant) == [("link-slow", "tikv3")]
-    assert found(replace(distant, placement_rules=({"role": "follower"},))) == []
+    assert (
+        found(replace(distant, placement_rules=({"role": "follower", "label_constraints": [{"key": "zone"}]},))) == []
+    )
     assert found(survey(zones="aabc", placement_rules=({"location_labels": ["zone"]},))) == []
     assert found(survey(FILLING, f'{metrics.ESTIMATED_KEYS}{{cf="write"}} 0', gc_age_s=math.inf)) == []
 
 
 def test_risks_that_affect_no_client_yet_are_warnings():
-    lone_lock = survey(transactions=(SurveyedTransaction(300, 315, is_renewed=False),))
+    lone_lock = survey(transactions=(describe_transaction(300, [315]),))
     for surveyed in (locked(55, True), lone_lock, survey(page=f'{metrics.LEVEL_FILES}{{level="0"}} 18')):
         assert [finding.severity for finding in find_all(surveyed)] == [Severity.WARNING]
 

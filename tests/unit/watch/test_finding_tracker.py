@@ -63,7 +63,7 @@ def test_a_warning_does_not_clear_without_a_pd_leader():
 
 
 def test_a_finding_does_not_clear_while_its_member_cannot_be_read():
-    assert SLOW in track([SLOW], *[[replace(SLOW, cause="not-surveyed")]] * 5)[-1].findings
+    assert SLOW in track([SLOW], *[[replace(SLOW, cause="diagnosis-incomplete")]] * 5)[-1].findings
 
 
 def test_a_finding_that_gets_worse_is_not_reported_as_cleared():

@@ -46,12 +46,12 @@ INDIRECT_CAUSES = {  # root causes for which the health checks show only a sympt
 FINDINGS_ONLY = {  # causes that no drill has, so operators cannot choose them
     "clock-drift": "The members' clocks disagree.",
     "critical-error": "A store has recorded an error that TiKV considers critical.",
+    "diagnosis-incomplete": "Drillyard could not read all the facts that its rules need.",
     "near-limit": "A member is close to its memory or open file limit.",
-    "not-surveyed": "Drillyard could not read all the facts that its rules need.",
     "resolved-ts-stuck": "A region's resolved timestamp does not advance, usually because of an old lock.",
     "safe-point-held": "A service's safe point blocks GC. Only its owner knows whether the service still needs it.",
     "settings-differ": "Members of the same role run with different settings.",
-    "slow-requests": "Writes or point reads are slow, and no other finding explains why.",
+    "slow-requests": "Writes or reads by key are slow, and no other finding explains why.",
     "store-overloaded": "A store receives more requests than it can handle.",
     "versions-differ": "Members of the same role run different versions.",
 }

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 
 from drillyard.health.findings import metrics
-from drillyard.health.findings.overload import is_under_pressure
+from drillyard.health.findings.overload import has_slow_requests
 from drillyard.health.findings.rule import (
     Match,
     format_duration,
@@ -18,7 +18,7 @@ from drillyard.health.findings.survey import Survey, SurveyedMember, SurveyedTra
 OLD_TRANSACTION_S = 15
 RENEWED_FOR_S = 30  # every 10 s, a live client extends its TTL to 20 s ahead
 MIN_CONFLICTS, CONFLICT_SHARE = 5, 0.3
-MAX_LOCK_WAITERS, SLOW_LATCH_S = 100, 1.0
+MAX_LOCK_WAITERS, WAITERS_PER_HOT_KEY, SLOW_LATCH_S = 100, 10, 1.0
 MAX_RESOLVED_TS_GAP_S = 600
 
 
@@ -67,13 +67,14 @@ def hot_key(survey: Survey) -> Iterator[Match]:
 
 def _has_queued_writes(store: SurveyedMember) -> bool:
     """On a slow store, writes wait for each other without any key being hot."""
-    waiters, wait_s = store.metrics.highest(metrics.LOCK_QUEUE), store.metrics.mean_s(metrics.LATCH_WAIT)
-    return (waiters > MAX_LOCK_WAITERS or wait_s > SLOW_LATCH_S) and not is_under_pressure(store)
+    waiters, keys = (store.metrics.highest(metrics.LOCK_QUEUE, kind) for kind in ("waiters", "keys"))
+    is_queued = waiters > max(MAX_LOCK_WAITERS, WAITERS_PER_HOT_KEY * keys)
+    return (is_queued or store.metrics.mean_s(metrics.LATCH_WAIT) > SLOW_LATCH_S) and not has_slow_requests(store)
 
 
 @rule(
     "hot-key",
-    f"over {MAX_LOCK_WAITERS} requests wait for locks on a store, or prewrites wait {SLOW_LATCH_S:g} s for latches",
+    f"over {MAX_LOCK_WAITERS} requests wait for a few locks, or prewrites wait {SLOW_LATCH_S:g} s for latches",
 )
 def queued_writes(survey: Survey) -> Iterator[Match]:
     if stores := [store for store in survey.stores if _has_queued_writes(store) and not _has_many_conflicts(store)]:
@@ -85,10 +86,11 @@ def queued_writes(survey: Survey) -> Iterator[Match]:
         )
 
 
-def _is_alive(transaction: SurveyedTransaction) -> bool:
-    """A lone lock has no other TTL to compare with. Its client counts as alive if it is old and still expires soon."""
-    left_s = transaction.ttl_s - transaction.age_s
-    return left_s > 0 and (transaction.is_renewed or left_s <= RENEWED_FOR_S < transaction.age_s / 2)
+def describe_transaction(age_s: float, lock_ttls_s: Collection[float]) -> SurveyedTransaction:
+    """A client extends only its primary lock's TTL. A lone lock counts as renewed if it is old but expires soon."""
+    ttl_s = max(lock_ttls_s)
+    is_renewed = ttl_s > min(lock_ttls_s) if len(lock_ttls_s) > 1 else ttl_s - age_s <= RENEWED_FOR_S < age_s / 2
+    return SurveyedTransaction(age_s, ttl_s, is_renewed)
 
 
 @rule(
@@ -97,7 +99,7 @@ def _is_alive(transaction: SurveyedTransaction) -> bool:
     ("hot-key", "resolved-ts-stuck"),
 )
 def long_transaction(survey: Survey) -> Iterator[Match]:
-    if ages := [one.age_s for one in survey.transactions if _is_alive(one)]:
+    if ages := [one.age_s for one in survey.transactions if one.is_renewed and one.ttl_s > one.age_s]:
         is_blocking = any(_has_many_conflicts(store) or _has_queued_writes(store) for store in survey.stores)
         yield Match(
             (),

@@ -7,20 +7,20 @@ from collections.abc import Iterator
 from drillyard.health.findings.rule import Match, list_briefly, names_of, rule
 from drillyard.health.findings.survey import Survey
 
-NOT_SURVEYED = "not-surveyed"
+INCOMPLETE = "diagnosis-incomplete"
 
 
-@rule(NOT_SURVEYED, "all health checks pass, but a member's metrics or PD's state cannot be read")
-def not_surveyed(survey: Survey) -> Iterator[Match]:
+@rule(INCOMPLETE, "all health checks pass, but a member's metrics, PD's state or the locks cannot be read")
+def diagnosis_incomplete(survey: Survey) -> Iterator[Match]:
     if not survey.have_checks_passed:
         return
     fix = "try again; if it persists, check the member's load and any proxy or firewall in front of its HTTP API"
     if unread := [member for member in survey.members if member.is_unread]:
         measured = f"the metrics of {list_briefly(names_of(unread))} could not be read, so problems may be missed"
         yield Match(names_of(unread), measured, unread[0].curl("/metrics", "-si"), fix, is_critical=False)
-    if survey.is_pd_unread:
-        measured = "PD's stores or settings could not be read, so problems may be missed"
+    if survey.unread:
+        measured = f"the cluster's {list_briefly(survey.unread)} could not be read, so problems may be missed"
         yield Match((), measured, survey.pd_ctl("config show"), fix, is_critical=False)
 
 
-RULES = (not_surveyed,)
+RULES = (diagnosis_incomplete,)

@@ -44,7 +44,7 @@ def slow_store_disk(survey: Survey) -> Iterator[Match]:
         yield Match(
             names_of(slow),
             list_briefly(map(_describe_slow_store, slow)),
-            slow[0].metrics_command(metrics.APPEND_LOG),
+            slow[0].metrics_command("-E 'append_log_duration|slow_score'"),
             CHECK_DISK + suggest_moving_leaders(survey, slow),
             is_critical=len(slow) > 1 or slow[0].store.leaders > 0,
         )

@@ -49,10 +49,10 @@ _SERIES_BY_FAMILY = {  # family -> a label that its relevant series have
     **dict.fromkeys((SLOW_SCORE, MEMORY, MEMORY_QUOTA, OPEN_FILES, MAX_OPEN_FILES), ""),
     **dict.fromkeys((WAL_FSYNC, ETCD_SIZE, ETCD_QUOTA, IS_ETCD_LEADER), ""),
     **dict.fromkeys((DISCARD_RATIO, ENGINE_STALL, THREAD_CPU), ""),
-    COMMAND_LATENCY: 'get"',  # point reads; a scan can be slow simply because it is long
+    COMMAND_LATENCY: "get",  # reads by key; a scan can be slow simply because it is long
     LATCH_WAIT: PREWRITE,
     COPROCESSOR_WAIT: 'type="all"',
-    LOCK_QUEUE: 'type="waiters"',
+    LOCK_QUEUE: "",
     ESTIMATED_KEYS: 'cf="write"',  # only transactions use this column family
     STORAGE_LATENCY: WRITE,
     STORAGE_RESULTS: TOO_LARGE,
@@ -129,16 +129,17 @@ class MetricWindow:
     after: Samples
     seconds: float = 0.0
 
-    def highest(self, name: str) -> float:
-        return max(_values(self.after, name), default=0.0)
+    def highest(self, name: str, label: str = "") -> float:
+        return max(_values(self.after, name, label), default=0.0)
 
     def increase(self, name: str, label: str = "") -> float:
         return max(0.0, sum(_values(self.after, name, label)) - sum(_values(self.before, name, label)))
 
-    def mean_rate(self, name: str, label: str) -> float:
-        """Return the increase per second, averaged over the series that have the label."""
-        divisor = self.seconds * len(_values(self.after, name, label))
-        return self.increase(name, label) / divisor if divisor else 0.0
+    def mean_rate(self, name: str, pattern: str) -> float:
+        """Return the increase per second, averaged over the series whose labels match the pattern."""
+        series = list(filter(re.compile(pattern).search, self.after.get(name, ()))) if self.seconds else []
+        total = sum(self.after[name][labels] - self.before.get(name, {}).get(labels, 0) for labels in series)
+        return total / self.seconds / len(series) if series else 0.0
 
     def count(self, histogram: str) -> float:
         return self.increase(f"{histogram}_count")

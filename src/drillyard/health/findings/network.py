@@ -27,7 +27,9 @@ def _ping_command(member: SurveyedMember) -> str:
 
 def _members_expected_nearby(survey: Survey) -> Sequence[SurveyedMember]:
     """Leave out the members without leaders if placement rules set up a standby site, which may be far away."""
-    if not any(rule.get("role") in ("follower", "learner") for rule in survey.placement_rules):
+    if not any(
+        rule.get("role") in ("follower", "learner") and rule.get("label_constraints") for rule in survey.placement_rules
+    ):
         return survey.members
     leader = survey.pd_leader
     return [one for one in survey.members if one.store.leaders or one.store.is_evicted or one is leader]

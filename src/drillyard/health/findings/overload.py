@@ -18,11 +18,12 @@ from drillyard.health.findings.survey import Survey, SurveyedMember
 
 STALL_SETTING, DEFAULT_STALL_FILES = "storage.flow-control.l0-files-threshold", 20
 HOT_RATIO, MIN_HOT_BYTES = 4, 16 << 10
-MAX_QUEUE = 1000
+MAX_QUEUE, MIN_STALL_US = 1000, 500_000
 SLOW_REQUEST_S, MIN_REQUESTS = 0.25, 3
 NEAR_LIMIT = 0.9
-THREAD_POOLS = ("raftstore_", "grpc_server_", "sched_worker_pool_", "store_writer_")  # prefixes of thread names
-REQUEST_KINDS = {"writes": metrics.STORAGE_LATENCY, "point reads": metrics.COMMAND_LATENCY}
+# Patterns for the start of a thread's name.
+THREAD_POOLS = ("raftstore_", "grpc_server_", "sched_worker_pool_", "store_writer_", r"apply_\d", "unified_read_po")
+REQUEST_KINDS = {"writes": metrics.STORAGE_LATENCY, "reads by key": metrics.COMMAND_LATENCY}
 
 
 def _describe_overload(store: SurveyedMember) -> str:
@@ -46,19 +47,19 @@ def _is_slow(store: SurveyedMember, histogram: str) -> bool:
     return store.metrics.count(histogram) >= MIN_REQUESTS and store.metrics.mean_s(histogram) > SLOW_REQUEST_S
 
 
-def _has_slow_requests(store: SurveyedMember) -> bool:
-    return any(_is_slow(store, histogram) for histogram in REQUEST_KINDS.values())
+def has_slow_requests(store: SurveyedMember) -> bool:
+    return any(_is_slow(store, histogram) for histogram in (*REQUEST_KINDS.values(), metrics.COPROCESSOR_WAIT))
 
 
 def is_under_pressure(store: SurveyedMember) -> bool:
-    return bool(_describe_overload(store)) or _has_slow_requests(store)
+    return bool(_describe_overload(store)) or has_slow_requests(store)
 
 
 def _is_stalled(store: SurveyedMember, share_of_limit: float) -> bool:
     limit = store.settings.get(STALL_SETTING) or DEFAULT_STALL_FILES
     return (
         store.metrics.highest(metrics.LEVEL_FILES) >= share_of_limit * limit
-        or store.metrics.increase(metrics.ENGINE_STALL) > 0
+        or store.metrics.increase(metrics.ENGINE_STALL) > MIN_STALL_US
         or any(map(store.metrics.highest, (metrics.THROTTLED_FLOW, metrics.DISCARD_RATIO)))
     )
 
@@ -75,7 +76,7 @@ def write_stall(survey: Survey) -> Iterator[Match]:
         yield Match(
             names_of(stalled),
             f"compaction is behind on {list_briefly(names_of(stalled))}, with {files:.0f} files at level 0",
-            stalled[0].metrics_command(metrics.LEVEL_FILES),
+            stalled[0].metrics_command("-E 'files_at_level|throttle_flow|discard_ratio|stall_micro'"),
             "if the disks have bandwidth to spare, raise `rocksdb.rate-bytes-per-sec` or "
             "`rocksdb.max-background-jobs`; otherwise add stores",
             is_critical=bool(survey.failed_check)
@@ -118,11 +119,11 @@ def store_overloaded(survey: Survey) -> Iterator[Match]:
                 "-E 'throttle_time|too_busy|channel_full|contex_total|pending_task|apply_log|request_wait|thread_cpu'"
             ),
             f"find the source of the load (`{survey.pd_ctl('hot write')}`), and check the host's CPU usage",
-            is_critical=any(map(_has_slow_requests, busy)),
+            is_critical=any(map(has_slow_requests, busy)),
         )
 
 
-@rule("slow-requests", f"a store's writes or point reads take over {format_duration(SLOW_REQUEST_S)} on average")
+@rule("slow-requests", f"a store's writes or reads by key take over {format_duration(SLOW_REQUEST_S)} on average")
 def slow_requests(survey: Survey) -> Iterator[Match]:
     for kind, histogram in REQUEST_KINDS.items():
         if slow := [store for store in survey.stores if _is_slow(store, histogram)]:

@@ -114,8 +114,9 @@ def labels_ignored(survey: Survey) -> Iterator[Match]:
     stores = [one.store for one in survey.stores if one.store.state not in ("", "Tombstone")]
     if survey.settings.get(setting := "replication.location-labels") != "" or not stores:
         return
-    if any(rule.get("location_labels") or rule.get("label_constraints") for rule in survey.placement_rules):
-        return
+    rules = survey.placement_rules
+    if any(rule.get("location_labels") for rule in rules) or sum("label_constraints" in rule for rule in rules) > 1:
+        return  # the placement rules spread the replicas
     common = [label for label in stores[0].labels if all(label in store.labels for store in stores)]
     domains = {label: len({store.labels[label] for store in stores}) for label in common}
     widest_first = sorted((label for label in common if domains[label] > 1), key=lambda label: (domains[label], label))

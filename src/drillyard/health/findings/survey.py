@@ -117,7 +117,7 @@ class Survey:
     schedulers: Mapping[str, bool] | None = None  # name -> whether it is paused
     paused_checkers: tuple[str, ...] = ()
     placement_rules: tuple[Mapping[str, Any], ...] = ()  # those of the group `pd`
-    is_pd_unread: bool = False  # PD did not send its stores or its settings
+    unread: tuple[str, ...] = ()  # cluster-wide facts that could not be read, such as "locks"
     short_regions: int = 0  # regions with a missing or down replica
     small_regions: int = 0
     traffic: Mapping[str, tuple[RegionTraffic, ...]] = field(default_factory=dict)  # "write", "read" -> busiest first

@@ -59,6 +59,7 @@ class _Surveyor:
             members=tuple(inspected),
             timestamps_ahead_s=ahead_s or 0.0,
             transactions=transactions or (),
+            unread=(*survey.unread, "locks") if transactions is None else survey.unread,
             jobs=jobs or (),
             traffic=traffic or {},
         )

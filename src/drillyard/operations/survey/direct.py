@@ -10,11 +10,13 @@ from email.utils import parsedate_to_datetime
 from typing import Any
 
 from drillyard.access import ClusterAccess
+from drillyard.clients import calls
 from drillyard.clients.old_locks import sample_old_locks
 from drillyard.clients.pd import create_channel
 from drillyard.clients.pd_api import parse_key_range
+from drillyard.clients.region_requests import RequestNotApplied
 from drillyard.clients.timestamps import physical_ms
-from drillyard.health.findings.applications import OLD_TRANSACTION_S
+from drillyard.health.findings.applications import OLD_TRANSACTION_S, describe_transaction
 from drillyard.health.findings.metrics import select_relevant_lines
 from drillyard.health.findings.network import SLOW_LINK_S
 from drillyard.health.findings.survey import SurveyedTransaction
@@ -34,7 +36,8 @@ ROUND_TRIP_ATTEMPTS = 3  # the first attempt includes connecting, and any of the
 class DirectSource:
     """A `SurveySource` for a connected cluster."""
 
-    def __init__(self, cluster: ClusterAccess) -> None:
+    def __init__(self, cluster: ClusterAccess, lock_timeout_s: float = QUERY_TIMEOUT_S) -> None:
+        self._lock_timeout_s = lock_timeout_s
         self._cluster = cluster
         self._members = {member.name: member for member in cluster.deployment.members}
 
@@ -52,7 +55,7 @@ class DirectSource:
     async def metrics(self, member: str) -> tuple[str, float | None]:
         began = self.now()
         response = await self._cluster.ask(self._members[member], "GET", "/metrics", timeout_s=LONG_TIMEOUT_S)
-        date = response.header("date")
+        date = response.header("date") if self.now() - began < QUERY_TIMEOUT_S else ""  # or the offset is too vague
         offset_s = parsedate_to_datetime(date).timestamp() - (began + self.now()) / 2 if date else None
         return select_relevant_lines(response.body), offset_s
 
@@ -87,7 +90,16 @@ class DirectSource:
     async def transactions(self, suspect_regions: Sequence[int]) -> tuple[SurveyedTransaction, ...]:
         if not all(member.running and not member.paused for member in self._members.values()):
             return ()
-        async with asyncio.timeout(QUERY_TIMEOUT_S), self._cluster.txn_client(QUERY_TIMEOUT_S) as client:
+        try:
+            async with asyncio.timeout(self._lock_timeout_s):
+                return await self._sample_transactions(suspect_regions)
+        except RequestNotApplied as failure:
+            if failure.kind == calls.TIMED_OUT:
+                raise
+            return ()  # with TTL on API version 1, stores reject all transactional requests
+
+    async def _sample_transactions(self, suspect_regions: Sequence[int]) -> tuple[SurveyedTransaction, ...]:
+        async with self._cluster.txn_client(QUERY_TIMEOUT_S) as client:
             if await self._cluster.pd.region_count() <= MAX_LOCK_SCAN_REGIONS:
                 regions = await self._cluster.pd.regions(MAX_LOCK_SCAN_REGIONS)
             else:
@@ -96,12 +108,11 @@ class DirectSource:
                 client, OLD_TRANSACTION_S, [parse_key_range(one)[0] for one in regions if one]
             )
             now_ms = physical_ms(await client.timestamps.get(client.new_deadline()))
-        ttls: dict[int, set[float]] = defaultdict(set)
+        ttls: dict[int, dict[bytes, float]] = defaultdict(dict)
         for lock in locks:
-            ttls[lock.lock_version].add(lock.lock_ttl / 1000)
-        return tuple(  # a client extends only the primary lock's TTL
-            SurveyedTransaction((now_ms - physical_ms(start)) / 1000, max(own), is_renewed=len(own) > 1)
-            for start, own in ttls.items()
+            ttls[lock.lock_version][lock.key] = lock.lock_ttl / 1000
+        return tuple(
+            describe_transaction((now_ms - physical_ms(start)) / 1000, own.values()) for start, own in ttls.items()
         )
 
     async def jobs(self) -> Sequence[Mapping[str, Any]]:

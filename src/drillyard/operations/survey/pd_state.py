@@ -22,18 +22,21 @@ BUSIEST_REGIONS = 16
 
 
 async def add_pd_state(source: SurveySource, survey: Survey) -> Survey:
-    (stores, versions, settings, scheduling, gc, short), checkers, rules = await asyncio.gather(
-        asyncio.gather(
-            or_none(_read_stores(source), essential_timeout_s(survey)),
-            or_none(_read_pd_versions(source)),
-            or_none(_read_settings(source), essential_timeout_s(survey)),
-            or_none(_read_schedulers(source)),
-            or_none(_read_safe_points(source)),
-            or_none(_count_short_regions(source, survey)),
-        ),
-        or_none(_read_paused_checkers(source)),
-        or_none(_read_placement_rules(source)),
+    timeout_s = essential_timeout_s(survey)
+    essential = asyncio.gather(
+        or_none(_read_stores(source), timeout_s),
+        or_none(_read_settings(source), timeout_s),
+        or_none(_read_schedulers(source), timeout_s),
+        or_none(_read_safe_points(source), timeout_s),
     )
+    (stores, settings, scheduling, gc), versions, short, checkers, rules = await asyncio.gather(
+        essential,
+        or_none(_read_pd_versions(source)),
+        or_none(_count_short_regions(source, survey)),
+        or_none(_read_paused_checkers(source), timeout_s),  # an old PD has no such API
+        or_none(_read_placement_rules(source), timeout_s),  # fails if placement rules are disabled
+    )
+    facts = {"stores": stores, "settings": settings, "schedulers": scheduling, "safe points": gc}
     (schedulers, evicted), (gc_age_s, services) = scheduling or (None, ()), gc or (None, {})
     is_merging = not is_merging_off(settings or {}) and MERGE_CHECKER not in (checkers or ())
     small = 0 if is_merging else await or_none(source.count_regions("empty-region"))
@@ -45,7 +48,7 @@ async def add_pd_state(source: SurveySource, survey: Survey) -> Survey:
         schedulers=schedulers,
         paused_checkers=checkers or (),
         placement_rules=rules or (),
-        is_pd_unread=stores is None or settings is None,
+        unread=tuple(name for name, fact in facts.items() if fact is None),
         gc_age_s=gc_age_s,
         safe_point_ages_s=services,
         short_regions=short or 0,
