@@ -5,7 +5,7 @@ from __future__ import annotations
 from drillyard.health.causes.catalogue import ALL_CAUSES
 from drillyard.health.findings.disks import PD_HUNG_S
 from drillyard.health.findings.rules import RULES
-from drillyard.operations.survey.collect import MAX_SUSPECT_REGIONS, PEERS_PER_STORE, WINDOW_S
+from drillyard.operations.survey.collect import MAX_SUSPECT_REGIONS, WINDOW_S
 from drillyard.operations.survey.direct import MAX_LOCK_SCAN_REGIONS
 
 INTRODUCTION = f"""\
@@ -40,10 +40,10 @@ reports it. Between the end of an eviction and the store's restart, `leaders-evi
 ## What Drillyard reads
 
 Drillyard reads PD's API, and every member's metrics and settings. Each store also forwards an empty request to
-{PEERS_PER_STORE} other stores and to the PD leader, which measures those links. On a cluster that
+one or two other stores, and some to the PD leader, which measures those links. On a cluster that
 Drillyard runs, it also reads logs, data directories and the results of its load generators.
 
-If a store has ever been slow or has rejected requests, its metrics are read again after {WINDOW_S:g} s, and only
+If a store has ever been slow or has rejected requests, its metrics are read again about {WINDOW_S:g} s later, and only
 the change counts. A PD member with signs of a slow disk is watched until its next fsync, for at most
 {PD_HUNG_S:g} s.
 

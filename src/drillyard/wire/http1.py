@@ -1,7 +1,7 @@
 """HTTP/1.1 client connections, shared by Drillyard's clients and by PD members that call each other.
 
 h11 encodes every request, and parses every response except the simplest kind: a keep-alive response with a
-Content-Length that arrives in a single read. Most responses are of that kind, and h11 takes longer to parse one than
+Content-Length, whose head arrives in one read. Most responses are of that kind, and h11 takes longer to parse one than
 a member takes to produce it.
 """
 
@@ -132,9 +132,23 @@ class _Connection(asyncio.Protocol):
         if not (data := await self._read()):
             raise ConnectionResetError("the connection was closed without a response")
         if (response := parse_simple_response(request, data)) is None:
+            data = await self._read_announced_body(request, data)
+            response = parse_simple_response(request, data)
+        if response is None:
             return await self._read_with_h11(request, data)
         self.is_idle = True
         return response
+
+    async def _read_announced_body(self, request: OutgoingRequest, first_read: bytes) -> bytes:
+        """If `first_read` is the start of a simple response, add the rest of it, or as much as arrives."""
+        parts, missing = (
+            [first_read],
+            _simple_response_length(request, _SIMPLE_HEAD.match(first_read)) - len(first_read),
+        )
+        while missing > 0 and (part := await self._read()):
+            parts.append(part)
+            missing -= len(part)
+        return b"".join(parts)
 
     async def _read_with_h11(self, request: OutgoingRequest, first_read: bytes) -> IncomingResponse:
         parser = h11.Connection(h11.CLIENT)
@@ -179,11 +193,18 @@ def _encode_head(method: str, target: str, headers: Headers) -> bytes:
 
 def parse_simple_response(request: OutgoingRequest, data: bytes) -> IncomingResponse | None:
     """Parse `data` if it is exactly one keep-alive response with a Content-Length. Otherwise return None."""
-    if request.method == "HEAD" or (head := _SIMPLE_HEAD.match(data)) is None:
+    if (head := _SIMPLE_HEAD.match(data)) is None or _simple_response_length(request, head) != len(data):
         return None
-    status, body = int(head[1]), data[head.end() :]
-    if status in _STATUSES_WITHOUT_BODY or len(body) > request.max_response_bytes:
-        return None
-    if _FRAMING_HEADERS.findall(head[0].lower()) != [(b"content-length", b"%d" % len(body))]:
-        return None
-    return IncomingResponse(status, head[2], body)
+    return IncomingResponse(int(head[1]), head[2], data[head.end() :])
+
+
+def _simple_response_length(request: OutgoingRequest, head: re.Match[bytes] | None) -> int:
+    """Return the length of the whole response, or 0 if h11 has to parse it."""
+    if head is None or request.method == "HEAD" or int(head[1]) in _STATUSES_WITHOUT_BODY:
+        return 0
+    match _FRAMING_HEADERS.findall(head[0].lower()):
+        case [(b"content-length", size)] if (
+            size.isdigit() and len(size) < 10 and int(size) <= request.max_response_bytes
+        ):
+            return head.end() + int(size)
+    return 0

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -71,6 +72,7 @@ def verify(name: str, wait: bool, timeout: float, fail_on_warning: bool, as_json
     from drillyard.errors import DrillyardError
     from drillyard.output import console, json_output
 
+    gc.set_threshold(100_000)  # frequent collections would take 5% of the time on a large cluster
     command, yard = begin_command("verify", as_json, is_long=wait)
 
     async def execute() -> int:

@@ -68,6 +68,7 @@ _ERROR_COUNTERS = {
     COMMAND_STAGES: CONFLICTED,
 }
 _HISTOGRAMS = (APPEND_LOG, APPLY_LOG, STORAGE_LATENCY, COMMAND_LATENCY, LATCH_WAIT, COPROCESSOR_WAIT)
+_FAMILY_HEADER = re.compile(rb"(?:# HELP .*\n)?# TYPE (\w+)")
 _UPPER_BOUND = re.compile(r'\ble="([\d.]+)"')
 
 Samples = Mapping[str, Mapping[str, float]]  # metric name -> labels -> value
@@ -76,10 +77,30 @@ Samples = Mapping[str, Mapping[str, float]]  # metric name -> labels -> value
 def select_relevant_lines(page: bytes) -> str:
     """Cut a metrics page down to the series that the rules read. A real store's page has about 10,000 lines."""
     lines: list[bytes] = []
-    for family in page.split(b"# TYPE "):
-        if (label := _SERIES_BY_FAMILY.get(family[: family.find(b" ")].decode("latin-1"))) is not None:
-            lines += _find_lines(family, label.encode()) if label else [family]
+    for name, family in _find_relevant_families(page):
+        label = _SERIES_BY_FAMILY[name].encode()
+        series = b"".join(_find_lines(family, label)) if label else family
+        lines += _summarise_histogram(series) if name in _HISTOGRAMS else [series]
     return b"".join(lines).decode(errors="replace")
+
+
+def _find_relevant_families(page: bytes) -> Iterator[tuple[str, bytes]]:
+    """Yield each family's name and text. Searching for a single byte is many times faster than for a longer string."""
+    name, start, at = "", 0, -1
+    while (at := page.find(b"#", at + 1)) >= 0:
+        if header := _FAMILY_HEADER.match(page, at):
+            if name in _SERIES_BY_FAMILY:
+                yield name, page[start:at]
+            name, start, at = header[1].decode(), at, header.end()
+    if name in _SERIES_BY_FAMILY:
+        yield name, page[start:]
+
+
+def _summarise_histogram(family: bytes) -> list[bytes]:
+    """Keep each series' sum and count, and its widest bucket within `SLOW_S`."""
+    first_series = family[: family.find(b"_count")].decode(errors="replace")
+    bound = max((one for one in _UPPER_BOUND.findall(first_series) if float(one) <= SLOW_S), key=float, default="")
+    return [line for part in (f'le="{bound}"'.encode(), b"_sum", b"_count") for line in _find_lines(family, part)]
 
 
 def _find_lines(text: bytes, wanted: bytes) -> Iterator[bytes]:

@@ -19,7 +19,7 @@ from drillyard.operations.survey.source import LONG_TIMEOUT_S, SurveySource, ess
 
 WINDOW_S = 2.0
 MAX_CONCURRENT_MEMBERS = 32  # bounds the memory for metrics pages, which take a megabyte each
-PEERS_PER_STORE = 2  # the number of all links grows quadratically, so each store tests only the next few
+THOROUGHLY_TESTED_STORES, LARGE_CLUSTER_MEMBERS = 16, 100
 MAX_SUSPECT_REGIONS = 16
 
 
@@ -86,12 +86,15 @@ class _Surveyor:
             member, round_trips_s=trips or {}, settings=settings or {}, is_unread=not member.metrics.before
         )
         began = self._first_scrape_at[member.name]
+        # On a large cluster, waiting for a free slot makes up the rest of the window.
+        due_at = began + (WINDOW_S if len(survey.members) < LARGE_CLUSTER_MEMBERS else WINDOW_S / 2)
         while member.metrics.before and _needs_another_scrape(survey, member):
-            await asyncio.sleep(began + member.metrics.seconds + WINDOW_S - self._time())
+            await asyncio.sleep(due_at - self._time())
             samples, _ = await self._scrape(member)
             if not samples:
                 return replace(member, is_unread=True)
             member = replace(member, metrics=MetricWindow(member.metrics.before, samples, self._time() - began))
+            due_at = self._time() + WINDOW_S
         return member
 
     async def _read_timestamp_skew(self, survey: Survey) -> float | None:
@@ -108,10 +111,18 @@ class _Surveyor:
 
 
 def _choose_peers(survey: Survey) -> Mapping[str, list[str]]:
-    """Return the members to which each store measures round trips: the next stores in the list, and the PD leader."""
-    names = [store.name for store in survey.stores if store.is_active]
+    """Return the members to which each store measures round trips.
+
+    Every store tests the next one, so each is at one end of at least two tested links. The first few stores, and those
+    that PD does not hear from, also test a second store and the PD leader.
+    """
+    stores, peers = [store for store in survey.stores if store.is_active], {}
     leader = [survey.pd_leader.name] if survey.pd_leader else []
-    return {name: [*names[at + 1 :], *names[:at]][:PEERS_PER_STORE] + leader for at, name in enumerate(names)}
+    for at, store in enumerate(stores):
+        following = [one.name for one in (*stores[at + 1 :], *stores[:at])[:2]]
+        is_thorough = at < THOROUGHLY_TESTED_STORES or store.store.state in SILENT_STATES
+        peers[store.name] = following + leader if is_thorough else following[:1]
+    return peers
 
 
 def _regions_with_oldest_locks(survey: Survey) -> list[int]:

@@ -5,9 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from email.utils import parsedate_to_datetime
+from functools import lru_cache
 from typing import Any
+
+import msgspec
 
 from drillyard.access import ClusterAccess
 from drillyard.clients import calls
@@ -62,7 +65,11 @@ class DirectSource:
     async def settings(self, member: str) -> Mapping[str, Any]:
         if (target := self._members[member]).role is Role.PD:
             return dict(dotted_items(await self._cluster.own_pd_config(target, QUERY_TIMEOUT_S)))
-        return dict(dotted_items((await self._cluster.ask(target, "GET", "/config")).json_or_raise()))
+        response, settings = await self._cluster.ask(target, "GET", "/config"), dict[str, Any]()
+        with suppress(msgspec.DecodeError):
+            for name, section in msgspec.json.decode(response.body, type=dict[str, msgspec.Raw]).items():
+                settings |= _flatten_section(name, bytes(section))
+        return settings if response.status == 200 else {}
 
     async def round_trips(self, member: str, peers: Sequence[str]) -> Mapping[str, float | None]:
         """The store forwards a call to each peer, and the time to reach the store itself is subtracted."""
@@ -117,3 +124,8 @@ class DirectSource:
 
     async def jobs(self) -> Sequence[Mapping[str, Any]]:
         return await list_jobs(self._cluster)
+
+
+@lru_cache(maxsize=128)  # most sections are the same on all stores
+def _flatten_section(name: str, text: bytes) -> Mapping[str, Any]:
+    return dict(dotted_items({name: msgspec.json.decode(text)}))
