@@ -155,6 +155,7 @@ class StubCluster:
 
         for path in ("/health", "/pd/api/v1/{a}", "/pd/api/v1/{a}/{b}", "/pd/api/v1/{a}/{b}/{c}"):
             router.add("GET", path, answer)
+        router.add("GET", "/metrics", _metrics)
         return router
 
     def _pd_view(self, path: str, first: int, limit: int) -> Any:
@@ -173,6 +174,8 @@ class StubCluster:
         if leaf == "regions/key":
             regions = [self._region(2 + n) for n in range(first, min(first + limit, world.regions))]
             return {"count": len(regions), "regions": regions}
+        if leaf == "gc/safepoint":
+            return {"gc_safe_point": 0}
         if leaf == "config/replicate":
             return {"max-replicas": world.max_replicas}
         if leaf.startswith("regions/check/"):
@@ -267,6 +270,7 @@ class StubCluster:
             return json_response({"storage": {"reserve-space": "5GiB"}})
 
         router.add("GET", "/config", config)
+        router.add("GET", "/metrics", _metrics)
         router.add("GET", "/status", answer)
         router.add("GET", "/region/{id}", region)
         return router
@@ -335,6 +339,10 @@ class StubCluster:
             services.TIKV.RawScan: scan,
             services.TIKV.RawDeleteRange: delete_range,
         }
+
+
+async def _metrics(_: HttpRequest) -> HttpResponse:
+    return text_response("# TYPE process_open_fds gauge\nprocess_open_fds 20\n")
 
 
 def _family_refusal(name: str) -> str:

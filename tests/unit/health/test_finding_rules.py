@@ -287,3 +287,15 @@ def test_only_a_store_with_a_slow_past_is_scraped_twice(fast, is_suspect):
     samples = parse_metrics(metrics.select_relevant_lines(page.encode()))
     assert samples.keys() == {f"{name}_bucket", f"{name}_count"}
     assert metrics.has_ever_struggled(samples) == is_suspect
+
+
+def test_the_series_of_a_histogram_are_added_up():
+    name, lines = metrics.COMMAND_LATENCY, []
+    for kind, fast in (("get", 9), ("raw_get", 9), ("scan", 0)):
+        buckets = {"0.032": 0, "0.064": fast, "0.128": 9}
+        lines += [f'{name}_bucket{{type="{kind}",le="{bound}"}} {count}' for bound, count in buckets.items()]
+        lines.append(took(name, 0.05, 9, f'{{type="{kind}"}}'))
+    page = "\n".join((f"# HELP {name} The # of seconds.", f"# TYPE {name} histogram", *lines, "# TYPE other gauge"))
+    read = window(metrics.select_relevant_lines(page.encode()))
+    assert (read.count(name), read.mean_s(name)) == (18, pytest.approx(0.05))
+    assert not metrics.has_ever_struggled(read.after)
