@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from drillyard.api import Yard
+from drillyard.clients.response_parsing import parse_size
 from drillyard.emulator.host import standard_host
-from drillyard.operators.builtin.expert.space import free_space_fraction
 from drillyard.operators.builtin.expert.view import CachedClusterView
 
 pytestmark = pytest.mark.timeout(600)
@@ -43,7 +43,7 @@ def test_original_replaced_and_added_stores_report_the_standard_host(tmp_path, m
         seen["errors"] = [(await session.act("replace", member="tikv1")).why, (await session.act("scale", tikv=4)).why]
         view = CachedClusterView(session)
         seen["stores"] = [
-            (one["capacity"], free_space_fraction(one) > 0.99, one["deploy_path"])
+            (one["capacity"], parse_size(one["available"]) > 0.99 * parse_size(one["capacity"]), one["deploy_path"])
             for one in (await view.stores()).values()
         ]
         seen["cpus"] = await view.metric("tikv3", "tikv_server_cpu_cores_quota")
