@@ -207,7 +207,7 @@ def test_a_plugin_runs_again_only_after_expiry_or_rejection(serve, tmp_path, cap
         ({"server": "ftp://127.0.0.1"}, {}, "its server is not"),
         ({"proxy-url": "ftp://me:SECRET@127.0.0.1"}, {}, "proxy-url is not"),
         ({}, {"client-certificate": "cert.pem", "client-key": "SECRET"}, "client-key file cannot be read"),
-        ({}, {"tokenFile": "missing"}, "missing cannot be read"),
+        ({}, {"tokenFile": "SECRET"}, "tokenFile cannot be read"),
         ({}, {"exec": {"apiVersion": V1, "command": "echo", "env": [{"name": "A=SECRET"}]}}, "invalid character"),
         ({"certificate-authority": "key.pem"}, {}, "certificate-authority contains no"),
         ({}, {"client-certificate": "cert.pem"}, "no matching, unencrypted client-key"),

@@ -15,7 +15,7 @@ from msgspec import Struct
 
 from drillyard.errors import RuntimeRefusal
 from drillyard.inputs.files import UnreadableInput, read_bytes, read_text
-from drillyard.runtimes.kubernetes.kubeconfig import Context, CredentialPlugin, Redacted, User
+from drillyard.runtimes.kubernetes.kubeconfig import Context, CredentialPlugin, Redacted
 from drillyard.system.waiting import CLOCK
 
 REREAD_S = 60.0  # token and certificate files are rotated in place
@@ -42,7 +42,7 @@ class _PluginOutput(Struct):
 async def fetch_credentials(context: Context) -> Credentials:
     """Return current credentials. As in kubectl, a plugin runs only if the user has no other credentials."""
     user = context.user
-    authorization = _bearer(context, _read_token(user) or user.oidc_token)
+    authorization = _bearer(context, _read_token(context) or user.oidc_token)
     if user.username and not authorization:
         authorization = "Basic " + base64.b64encode(f"{user.username}:{user.password}".encode()).decode()
     certificate = _read_pem(context, "client-certificate", user.client_certificate_data, user.client_certificate)
@@ -52,13 +52,15 @@ async def fetch_credentials(context: Context) -> Credentials:
     return Credentials(authorization, certificate and certificate + b"\n" + key, CLOCK.now() + REREAD_S)
 
 
-def _read_token(user: User) -> str:
+def _read_token(context: Context) -> str:
     """Return the token in `tokenFile`, or `token` if that file is empty or unreadable."""
+    user = context.user
     try:
         return (user.token_file and read_text(user.token_file).strip()) or user.token
-    except UnreadableInput:
+    except UnreadableInput:  # its message quotes the path, which may be a token that was pasted into the wrong field
         if not user.token:
-            raise
+            fix = "check the path and its permissions; for the token itself, use `token`"
+            raise context.error("its tokenFile cannot be read", fix) from None
         return user.token
 
 

@@ -6,6 +6,7 @@ import asyncio
 import re
 from contextlib import suppress
 
+from drillyard.errors import MissingPermission
 from drillyard.model.topology import Role
 from drillyard.runtimes.kubernetes import pod_logs
 from drillyard.runtimes.kubernetes.api import KubernetesRefused
@@ -27,7 +28,7 @@ async def probe_write_access(namespace: Namespace, timeout_s: float) -> bool | N
     name, deadline = namespace.plan.topology.of_role(Role.PD)[0].name, Deadline.after(CLOCK, timeout_s)
     while deadline.left_s:
         member = (await namespace.deployment()).member(name)
-        with suppress(KubernetesRefused):  # the test failed, or the container has just exited
+        with suppress(KubernetesRefused, MissingPermission):  # the test failed or is forbidden, or PD has just exited
             if not member.running:
                 log = await pod_logs.tail(namespace, name, LOG_LINES, of_end=True)
                 return False if any(_DENIED_IN_LOG.search(line) for line in log.lines) else None
