@@ -5,9 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from drillyard.drills import catalogue
-from drillyard.drills.run import build_cluster_request, load_for_cluster
+from drillyard.drills.run import can_run_on, load_for_cluster
 from drillyard.drills.spec.drill import Drill
-from drillyard.errors import Misuse
 from drillyard.model.drill_expectations import REQUEST, TrueCause
 from drillyard.operators.tools import RESOLUTION_BY_TOOL
 from drillyard.runtimes.contract import UpRequest
@@ -76,11 +75,7 @@ def _alert_text(drill: Drill) -> str:
 
 
 def _accepts_cluster(drill: Drill, cluster: UpRequest) -> bool:
-    try:
-        build_cluster_request(load_for_cluster(drill.name, SEED, cluster), cluster)
-    except Misuse:
-        return False
-    return True
+    return can_run_on(load_for_cluster(drill.name, SEED, cluster), cluster)
 
 
 def _join(words: Iterable[str], conjunction: str) -> str:

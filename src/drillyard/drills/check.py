@@ -17,7 +17,7 @@ from drillyard.drills import catalogue
 from drillyard.drills.grading import GradeResult
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.states import ABSENT
-from drillyard.drills.run import GradedTrial, load_for_cluster
+from drillyard.drills.run import GradedTrial, can_run_on, load_for_cluster
 from drillyard.drills.spec.drill import OperatorScript
 from drillyard.drills.spec.look_alikes import retarget_script
 from drillyard.errors import Misuse
@@ -129,13 +129,17 @@ def build_check_cases(name: str, seed: int, cluster: UpRequest | None = None) ->
     ]
 
 
-def build_look_alike_cases(name: str, seed: int) -> list[DrillCheckCase]:
-    """Return trials that try this drill's solutions on the suite's other drills that have the same alert."""
-    suite, own = catalogue.suite_of(name), catalogue.load(name, seed)
+def build_look_alike_cases(name: str, seed: int, cluster: UpRequest | None = None) -> list[DrillCheckCase]:
+    """Return trials that try this drill's solutions on the suite's other drills that have the same alert.
+
+    Drills that cannot run on the cluster are left out.
+    """
+    suite, own = catalogue.suite_of(name), load_for_cluster(name, seed, cluster)
     group = next((names for names in catalogue.group_by_alert(suite).values() if name in names), []) if suite else []
     return [
         DrillCheckCase(other.name, seed, LOOK_ALIKE, replace(script, closing=None))
-        for other in (catalogue.load(one, seed) for one in group if one != name)
+        for other in (load_for_cluster(one, seed, cluster) for one in group if one != name)
+        if cluster is None or can_run_on(other, cluster)
         for script in (retarget_script(other, solution, own) for solution in own.solutions)
     ]
 

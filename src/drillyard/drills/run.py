@@ -100,6 +100,14 @@ def _check_supported(drill: Drill, asked: UpRequest) -> None:
             raise Misuse(f"the drill step {action} is not supported here: members cannot {needed}", fix)
 
 
+def can_run_on(drill: Drill, asked: UpRequest) -> bool:
+    try:
+        build_cluster_request(drill, asked)
+    except Misuse:
+        return False
+    return True
+
+
 def build_cluster_request(drill: Drill, asked: UpRequest) -> UpRequest:
     """Return the cluster request `asked`, extended with the topology, settings and network relays that the drill
     needs. Its stores have a fixed capacity, so that a full disk on the host does not look like a symptom.

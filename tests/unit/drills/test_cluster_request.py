@@ -8,8 +8,8 @@ import pytest
 
 from drillyard.api import Yard
 from drillyard.drills import catalogue
-from drillyard.drills.check import build_check_cases
-from drillyard.drills.run import build_cluster_request, load_for_cluster
+from drillyard.drills.check import build_check_cases, build_look_alike_cases
+from drillyard.drills.run import build_cluster_request, can_run_on, load_for_cluster
 from drillyard.drills.spec.drill import Phase, PhaseTrigger, PlannedFault
 from drillyard.errors import ExecutableUnusable, Misuse
 from drillyard.faults.fault import FaultRefused
@@ -62,18 +62,10 @@ def test_unsupported_fault_is_rejected(monkeypatch):
         build_cluster_request(CUT, UpRequest(runtime="bare"))
 
 
-def is_accepted(drill, asked):
-    try:
-        build_cluster_request(drill, asked)
-    except Misuse:
-        return False
-    return True
-
-
 @pytest.mark.parametrize("name", catalogue.names())
 def test_acceptance_does_not_depend_on_the_seed(name):
     for asked in (REAL, UpRequest(runtime="compose"), PODS):
-        assert len({is_accepted(load_for_cluster(name, seed, asked), asked) for seed in range(1, 7)}) == 1, asked
+        assert len({can_run_on(load_for_cluster(name, seed, asked), asked) for seed in range(1, 7)}) == 1, asked
 
 
 def test_optional_noise_is_left_out_only_where_it_is_unsupported():
@@ -88,8 +80,8 @@ def test_a_combination_is_chosen_again_only_if_it_is_unsupported(name):
     kept = set()
     for seed in range(1, 7):
         usual, drill = catalogue.load(name, seed), load_for_cluster(name, seed, REAL)
-        assert is_accepted(drill, REAL)
-        assert (drill == usual) == is_accepted(usual, REAL)
+        assert can_run_on(drill, REAL)
+        assert (drill == usual) == can_run_on(usual, REAL)
         assert build_check_cases(name, seed, REAL)[0].script == drill.solutions[0]
         kept.add(drill == usual)
     assert kept == {True, False}
@@ -106,7 +98,7 @@ def test_an_unsupported_fault_or_step_with_a_chance_is_left_out(tmp_path, old, n
     (path := tmp_path / "mine.toml").write_text(catalogue.read_source("host-dead").replace(old, new))
     for seed in range(1, 7):
         drill = load_for_cluster(str(path), seed, PODS)
-        assert is_accepted(drill, PODS)
+        assert can_run_on(drill, PODS)
         assert drill.truth == catalogue.load("host-dead", seed).truth
 
 
@@ -120,6 +112,20 @@ def test_what_every_seed_needs_is_required(tmp_path, old, new):
         with pytest.raises(Misuse, match="not supported here") as refused:
             build_cluster_request(load_for_cluster(str(path), seed, PODS), PODS)
         assert "--runtime virtual" in refused.value.fix
+
+
+def test_a_drill_is_refused_if_its_only_true_cause_is_unsupported(tmp_path):
+    source = catalogue.read_source("host-dead").replace('kind = "host-down"', 'kind = "cut", chance = 0.5')
+    (path := tmp_path / "mine.toml").write_text(source)
+    seeds = range(1, 7)
+    assert not any(can_run_on(load_for_cluster(str(path), seed, PODS), PODS) for seed in seeds)
+    assert {bool(catalogue.load(str(path), seed).truth.causes) for seed in seeds} == {True, False}
+
+
+def test_look_alikes_are_limited_to_those_that_the_runtime_supports():
+    everywhere, on_pods = ({case.drill for case in build_look_alike_cases("bad-config", 1, on)} for on in (None, PODS))
+    assert on_pods == {name for name in everywhere if can_run_on(load_for_cluster(name, 1, PODS), PODS)}
+    assert set() < on_pods < everywhere
 
 
 def test_a_binary_that_is_missing_leaves_no_cluster_and_no_tape(tmp_path):

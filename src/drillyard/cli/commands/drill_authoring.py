@@ -135,7 +135,10 @@ def check(names: tuple[str, ...], suite: str | None, only_solutions: bool, as_js
             proofs = [proof for proof in proofs if proof.kind in kinds]
         if wanted["has_look_alikes"]:
             proofs += [
-                proof for name in drills for seed in seeds for proof in checking.build_look_alike_cases(name, seed)
+                proof
+                for name in drills
+                for seed in seeds
+                for proof in checking.build_look_alike_cases(name, seed, asked)
             ]
         proofs = checking.select_cases(proofs, wanted["only"])
         # Real-time trials are mostly idle, so one more of them can run in parallel.

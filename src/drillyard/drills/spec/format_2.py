@@ -155,12 +155,23 @@ class _DrillBuilder:
             None if table.for_s is None else parse_timeout(self._resolve_value("for_s", table.for_s), "faults.for_s")
         )
         targets = self._targets.expand(table.target)
-        if not self._roll_chance(table.chance, is_supported=table.kind not in self._unsupported.fault_kinds):
+        is_supported = table.kind not in self._unsupported.fault_kinds
+        # Without its only true cause the drill would have no incident. Keeping the fault gets the drill refused.
+        is_essential = table.truth is not None and table.chance > 0 and not self._has_supported_truth()
+        if not self._roll_chance(1 if is_essential else table.chance, is_supported=is_supported):
             return []
         if table.truth is not None:
             true = self._true_cause(table.truth, [target for target in targets if target in self._members])
             self._truth.append(replace(true, faults=tuple(fault_key(table.kind, target) for target in targets)))
         return [PlannedFault(table.kind, target, options, for_s, table.noise, table.victim) for target in targets]
+
+    def _has_supported_truth(self) -> bool:
+        """True if the file declares a true cause that does not depend on an unsupported fault."""
+        phases = self._file.phases
+        faults = [
+            fault for phase in phases for fault in phase.faults if fault.kind not in self._unsupported.fault_kinds
+        ]
+        return bool(self._file.truth) or any(table.truth for table in (*phases, *faults))
 
     def _true_cause(self, table: TrueCauseTable, targets: Sequence[str]) -> TrueCause:
         subjects = tuple(targets) if table.subjects is None else self._targets.expand_all(table.subjects)
