@@ -24,7 +24,7 @@ from drillyard.operators.registry import Operator
 
 TEMPLATE = catalogue.TEMPLATE.read_text()
 ONCALL = catalogue.names("oncall")
-VERSIONS = [("basics", 2, "e7bf50d1"), ("oncall", 5, "65c833a1"), ("oncall-hard", 4, "b26b707f")]
+VERSIONS = [("basics", 2, "e7bf50d1"), ("oncall", 5, "ec9d4781"), ("oncall-hard", 4, "b26b707f")]
 NOT_PLAYED = ("title", "source", "evidence", "repair", "solutions", "traps")
 OUTSIDE, BUILT_IN = Operator("a model", None), Operator("rules", None, is_built_in=True)
 

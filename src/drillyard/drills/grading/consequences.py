@@ -17,6 +17,7 @@ _IMPLIED = {  # cause -> what follows from it for the same subjects
     "wrong-data-dir": ("duplicate-store-address",),
     "out-of-memory": ("killed",),
     "data-corrupted": ("crashed",),
+    "host-down": ("killed",),
     "store-tombstone": ("stopped",),
     "paused": ("not-serving",),
     "slow-start": ("not-serving",),
@@ -52,6 +53,9 @@ def _observed(history: TrialHistory) -> Iterator[tuple[str, tuple[str, ...]]]:
         for store in stores:
             if cause := _CAUSE_BY_STATUS.get(event.now.get(f"status.{store}", "")):
                 yield cause, (store,)
+        for member in (*pds, *stores):
+            if event.now.get(f"member.{member}") == "exited":
+                yield "not-serving", (member,)
     for alert in history.events(AlertEvent):  # repeating the alert's own words is not wrong
         if "store-down/" in alert.key:
             yield from (("not-serving", alert.members), ("store-down", alert.members))
