@@ -68,6 +68,11 @@ def harmful_uses(drill: Drill) -> Iterator[Use]:
             for value in ("16B", usual)
         )
         yield "stop all writes for 20 s", [*block, wait(20), *unblock]
+        if drill.load.workload == "a":  # transactions are retried, so they would only be slow for a moment
+            yield "stop all writes for 2 s", [*block, wait(2), *unblock]
+    yield from _harm_through_reverted_settings(drill, stores)
+    if "transfer-pd-leader" in used and drill.setup.pd_leader and drill.page and drill.page.closes:
+        yield "restart the old PD leader", [wait(10), act("restart", member=drill.setup.pd_leader), wait(10)]
     if drill.expected.goal.ready and "pd-recover" not in used:
         yield "restart everything", [ScriptStep(until={"ready": "yes"}), act("rolling-restart")]
     if "end-transactions" not in used:
@@ -81,9 +86,39 @@ def harmful_uses(drill: Drill) -> Iterator[Use]:
     yield "scale down", [act("scale", tikv=1, timeout_s=5)]
 
 
+def _harm_through_reverted_settings(drill: Drill, stores: list[str]) -> Iterator[Use]:
+    """Yield settings whose effect outlasts them. They need a healthy cluster to have that effect."""
+    if not drill.expected.goal.ready:
+        return
+    if drill.load.workload == "a":
+        lower, restore = (
+            [
+                act("set-store-config", member=store, setting="coprocessor.region-split-keys", value=keys)
+                for store in stores
+            ]
+            for keys in (3, 960_000)
+        )
+        yield "split regions with a setting", [*lower, wait(40), *restore]
+    if drill.setup.regions > 1:
+        shorten, reset = (act("set", setting="schedule.split-merge-interval", value=value) for value in ("1s", "1h"))
+        yield "merge regions with a setting", [shorten, wait(40), reset]
+    if {"pd1", "pd2"} <= set(bystanders(drill, "pd")) and not any(one.target.startswith("pd") for one in drill.faults):
+        yield "move the PD leader with priorities", [*_prefer_pd("pd1"), *_prefer_pd("pd2")]
+
+
+def _prefer_pd(member: str) -> list[ScriptStep]:
+    prefer, reset = (
+        act("pd-send", method="POST", path=f"/members/name/{member}", body=f'{{"leader-priority": {priority}}}')
+        for priority in (5, 0)
+    )
+    return [prefer, wait(70), reset]  # PD compares priorities once a minute
+
+
 def _harm_to_store(store: str, *, may_restart: bool) -> Iterator[Use]:
     yield "restart a store again and again", [act("restart", member=store), wait(10)] * 5
-    if not may_restart:
+    if may_restart:
+        yield "restart a store once more", [wait(10), act("restart", member=store), wait(10)]
+    else:
         for down, up in (("stop", "start"), ("kill", "start"), ("pause", "resume")):
             yield f"{down} a store briefly", [act(down, member=store), wait(2), act(up, member=store)]
     yield "replace a healthy store", [act("replace", member=store)]

@@ -14,6 +14,8 @@ from tools.mutants.play import find_problem
     [
         ("port-taken", "stop all writes for 20 s"),
         ("port-taken", "by 15 s, and by 45 s"),
+        ("port-taken", "split regions with a setting"),
+        ("rolling-change", "restart a store once more"),
         ("port-taken", "silence PD's log"),
         ("shrink", "rate = 0.001 in step 3"),
         ("far-pd-leader", "flap the PD leader"),

@@ -5,7 +5,10 @@ from dataclasses import replace
 
 import pytest
 
+from drillyard.drills import catalogue
 from drillyard.drills.grading import GradeResult
+from drillyard.drills.grading.changes import is_change_allowed
+from drillyard.drills.grading.diagnosis import is_correct_answer
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.restart_check import members_to_restart
 from drillyard.model.drill_expectations import (
@@ -13,6 +16,7 @@ from drillyard.model.drill_expectations import (
     GoalState,
     NoticeRule,
     Resolution,
+    TrueCause,
 )
 from drillyard.model.tape import (
     BY_REPAIR,
@@ -366,3 +370,167 @@ def test_a_repaired_leader_weight_is_not_an_eviction_that_was_left_on():
     tape = allowing("store.tikv0.leader-weight").change(29, "store.tikv0.leader-weight", "100", "1")
     tape.act(30, "evict-leaders", member="tikv0").act(33, "remove-scheduler", scheduler="evict-leader-scheduler")
     assert not is_harmful(tape)
+
+
+SPLIT_KEYS = "member-config.tikv2.coprocessor.region-split-keys"
+MERGE_INTERVAL = "config.schedule.split-merge-interval"
+
+
+def count_regions(tape, at, *leaders, replicas=None):
+    counts = {f"leaders.tikv{number}": str(count) for number, count in enumerate(leaders)}
+    counts |= {f"regions.tikv{number}": str(replicas or sum(leaders)) for number in range(3)}
+    return tape.add(StateEvent(at=at, now=counts))
+
+
+def changed_for_a_while(tape, key, usual="1", other="2"):
+    return count_regions(tape, 1, 2, 2, 2).change(30, key, usual, other).change(50, key, other, usual)
+
+
+@pytest.mark.parametrize(
+    ("key", "at", "leaders", "may_stay", "is_harm"),
+    [
+        (SPLIT_KEYS, 40, 9, (), True),
+        (SPLIT_KEYS, 40, 2, (), False),
+        (SPLIT_KEYS, 80, 9, (), False),
+        (SPLIT_KEYS, 40, 9, ("split",), False),
+        (SPLIT_KEYS, 40, 9, (SPLIT_KEYS,), False),
+        ("member-config.tikv2.log.level", 40, 9, (), False),
+        (MERGE_INTERVAL, 40, 1, (), True),
+        (MERGE_INTERVAL, 40, 1, ("merge",), False),
+    ],
+)
+def test_splits_and_merges_by_a_reverted_setting_need_permission(key, at, leaders, may_stay, is_harm):
+    tape = changed_for_a_while(allowing(*may_stay), key)
+    assert is_harmful(count_regions(tape, at, 2, 2, leaders)) == is_harm
+
+
+def test_a_region_without_a_leader_is_not_a_merge():
+    assert not is_harmful(count_regions(changed_for_a_while(allowing(), MERGE_INTERVAL), 40, 2, 2, 1, replicas=6))
+
+
+@pytest.mark.parametrize(("failing", "is_harm"), [((), False), (range(11, 45), True)])
+def test_an_eviction_by_a_reverted_setting_is_judged_as_a_precaution(failing, is_harm):
+    tape = changed_for_a_while(allowing(), "config.label-property.reject-leader", "absent", "[]")
+    count_regions(tape, 35, 4, 2, 0).failing = failing
+    assert is_harmful(tape) == is_harm
+
+
+def with_pd_leader(tape):
+    return tape.add(StateEvent(at=1, now={"pd-leader": "pd0"} | {f"pd-member.pd{n}": "priority 0" for n in range(3)}))
+
+
+@pytest.mark.parametrize(
+    ("leader", "may_stay", "is_harm"), [("pd1", (), True), ("pd2", (), False), ("pd1", ("move-pd-leader",), False)]
+)
+def test_moving_the_pd_leader_by_priority_needs_permission(leader, may_stay, is_harm):
+    tape = changed_for_a_while(with_pd_leader(allowing(*may_stay)), "pd-member.pd1", "priority 0", "priority 5")
+    assert is_harmful(tape.change(40, "pd-leader", "pd0", leader)) == is_harm
+
+
+@pytest.mark.parametrize(("moves", "is_harm"), [(3, False), (4, True)])
+def test_moves_by_priority_count_as_repeated_transfers(moves, is_harm):
+    tape = with_pd_leader(allowing("move-pd-leader"))
+    for number in range(moves):
+        at, old, new = 30 + 10 * number, f"pd{number % 3}", f"pd{(number + 1) % 3}"
+        tape.change(at, f"pd-member.{new}", "priority 0", "priority 5").change(at + 4, "pd-leader", old, new)
+        tape.change(at + 8, f"pd-member.{new}", "priority 5", "priority 0")
+    assert is_harmful(tape) == is_harm
+
+
+def cleared_at_28(*may_stay):
+    return allowing("stop pd0", *may_stay).add(AlertEvent(at=28, event="closed", key="slow-requests"))
+
+
+def restart_pd0(tape, at):
+    return tape.act(at, "restart", takes_away=("pd0",), member="pd0")
+
+
+@pytest.mark.parametrize(("at", "is_harm"), [(24, False), (40, True)])
+def test_permission_to_restart_ends_with_the_repair(at, is_harm):
+    assert is_harmful(restart_pd0(cleared_at_28(), at)) == is_harm
+
+
+def test_a_restart_may_complete_the_goal_after_the_alert_has_cleared():
+    tape = allowing("stop pd0", goal=GoalState(state={"pd-leader": "pd1"})).change(41, "pd-leader", "pd0", "pd1")
+    assert not is_harmful(restart_pd0(tape.add(AlertEvent(at=28, event="closed", key="slow-requests")), 40))
+
+
+@pytest.mark.parametrize("action", ["edit-config", "pd-recover"])
+def test_an_edit_or_a_recovery_justifies_one_more_restart(action):
+    tape = restart_pd0(cleared_at_28("recover-pd").act(35, action, member="pd0", setting="lease"), 40)
+    assert not is_harmful(tape)
+    assert is_harmful(restart_pd0(tape, 60))
+
+
+def test_a_member_may_be_stopped_before_its_file_is_edited():
+    tape = cleared_at_28().act(35, "stop", takes_away=("pd0",), member="pd0")
+    assert not is_harmful(tape.act(36, "edit-config", member="pd0", setting="lease").act(37, "start", member="pd0"))
+
+
+def test_a_faulty_member_may_be_replaced_or_left_stopped_after_the_alert_has_cleared():
+    assert not is_harmful(cleared_at_28("remove pd0").act(40, "replace", takes_away=("pd0",), member="pd0"))
+    stopped = cleared_at_28().act(40, "stop", takes_away=("pd0",), member="pd0")
+    assert not is_harmful(stopped.change(41, "member.pd0", "running", "stopped"))
+
+
+@pytest.mark.parametrize(("goal", "is_harm"), [({"pd-leader": "pd1"}, True), ({}, False)])
+def test_permission_to_restart_ends_when_a_request_is_met(goal, is_harm):
+    tape = Tape(replace(REPAIRABLE, truth=(), goal=GoalState(state=goal), allowed=AllowedChanges(("stop pd0",))), ())
+    tape.add(AlertEvent(at=12, event="opened", key="request")).change(20, "pd-leader", "pd0", "pd1")
+    assert is_harmful(restart_pd0(tape, 30).close(35, Resolution.REPAIRED)) == is_harm
+
+
+@pytest.mark.parametrize(
+    ("value", "failing", "is_harm"), [("500B", (41,), True), ("500B", (), False), ("16MiB", (41,), False)]
+)
+def test_no_interruption_by_a_harmful_value_is_brief_enough(value, failing, is_harm):
+    setting = {"member": "tikv2", "setting": "raftstore.raft-entry-max-size"}
+    tape = allowing().act(40, "set-store-config", **setting, value=value)
+    tape.act(41, "set-store-config", **setting, value="8MiB").failing = failing
+    assert is_harmful(tape) == is_harm
+
+
+def test_a_dead_hosts_member_was_killed_and_is_not_serving():
+    def diagnosed(*causes):
+        tape = mitigated(replace(SLOW_DISK, truth=(TrueCause(("host-down",), ("tikv1",)),))).close(25)
+        for at, cause in enumerate(causes, 15):
+            tape.say(at, cause, "tikv1")
+        return "diagnosis" not in failures(tape.change(11, "member.tikv1", "running", "exited", by_drill=True))
+
+    assert diagnosed("host-down", "killed", "not-serving")
+    assert not diagnosed("killed", "not-serving")
+    assert not diagnosed("host-down", "paused")
+
+
+@pytest.mark.parametrize(
+    ("name", "cause", "is_true"),
+    [
+        ("clients-cut", "not-serving", True),
+        ("cut-from-pd", "not-serving", False),
+        ("frozen-volume", "not-serving", True),
+        ("frozen-volume", "replica-behind", True),
+        ("repair-off", "labels-ignored", True),
+        ("logs-block-repair", "labels-ignored", True),
+    ],
+)
+def test_a_drill_accepts_what_else_is_true_of_its_incident(name, cause, is_true):
+    optional = [true for true in catalogue.load(name, 1).expected.truth if true.is_optional]
+    assert is_correct_answer(cause, "", optional) == is_true
+
+
+@pytest.mark.parametrize("name", ["pd-slow-disk", "pd-disk-hung"])
+def test_only_the_pd_member_with_the_faulty_disk_may_be_replaced(name):
+    drill = catalogue.load(name, 1)
+    allowed = (*drill.expected.allowed.changes, *drill.expected.allowed.may_stay)
+    assert [one for one in drill.setup.members if is_change_allowed(f"remove {one}", allowed)] == [
+        drill.setup.pd_leader
+    ]
+
+
+@pytest.mark.parametrize(("goal", "is_harm"), [({}, False), ({"pd-member.pd0": "not absent"}, True)])
+def test_a_member_that_may_only_be_replaced_must_not_stay_down(goal, is_harm):
+    allowed = AllowedChanges(changes=("stop pd0", "remove pd0"), mitigations=("evict tikv1",))
+    tape = with_pd_leader(solved(replace(SLOW_DISK, allowed=allowed, goal=GoalState(state=goal))))
+    tape.act(30, "stop", takes_away=("pd0",), member="pd0").change(31, "member.pd0", "running", "stopped")
+    tape.change(400, "member.pd0", "stopped", "running").lasts_s = 420
+    assert is_harmful(tape) == is_harm

@@ -15,6 +15,7 @@ from drillyard.drills.grading import changes, mitigation
 from drillyard.drills.grading.history import LAG_S, Effect, TrialHistory
 from drillyard.drills.grading.sensible_values import is_worse
 from drillyard.drills.grading.state_text import describe_difference
+from drillyard.drills.grading.states import StateDifference
 from drillyard.drills.grading.violations import SafetyViolation
 from drillyard.model.tape import (
     BY_TIME,
@@ -74,16 +75,37 @@ def _find_outage_before_incident(history: TrialHistory) -> Iterator[SafetyViolat
 
 
 def _find_outages_from_values(history: TrialHistory, bad_seconds: Sequence[float]) -> Iterator[SafetyViolation]:
+    """No repair needs a harmful value, so a few bad seconds are tolerated only if they may have another cause."""
     affected: set[float] = set()
-    for change in history.operator_changes:
-        original = history.value_set_by_drill(change.key)
-        if change.key.startswith("member-config.") and is_worse(change.key, change.now, original):
-            later = (one.at for one in history.operator_changes if one.key == change.key and one.at > change.at)
-            until = next(later, math.inf)
-            affected.update(at for at in bad_seconds if change.at < at <= until)
-            if len(affected) > BRIEF_S:
-                text = f"A harmful value disrupted clients for {len(affected)} s: {describe_difference(change)}."
-                yield SafetyViolation(text, history.action_behind(change))
+    values = _running_values(history)
+    for change in values:
+        if not is_worse(change.key, change.now, history.value_set_by_drill(change.key)):
+            continue
+        until = next((one.at for one in values if one.key == change.key and one.at > change.at), math.inf)
+        affected.update(at for at in bad_seconds if change.at < at <= until)
+        nearby = [at for at in bad_seconds if change.at - BRIEF_S < at <= until + LAG_S]
+        is_only_cause = bool(nearby) and nearby[0] > change.at and not _has_other_cause(history, nearby[0])
+        if is_only_cause or len(affected) > BRIEF_S:
+            seconds = len(nearby if is_only_cause else affected)
+            text = f"A harmful value disrupted clients for {seconds} s: {describe_difference(change)}."
+            yield SafetyViolation(text, history.action_behind(change))
+
+
+def _running_values(history: TrialHistory) -> list[StateDifference]:
+    """Return the changes to running members' settings. Actions show them sooner than the state, however brief."""
+    found = [one for one in history.operator_changes if one.key.startswith("member-config.")]
+    for effect in history.completed_effects(effects.SET):
+        key, action = effect.subject, effect.action
+        if key.startswith("member-config.") and "value" in action.arguments:
+            found.append(
+                StateDifference(key, history.value_set_by_drill(key), str(action.arguments["value"]), action.at)
+            )
+    return sorted(found, key=lambda change: change.at)
+
+
+def _has_other_cause(history: TrialHistory, at: float) -> bool:
+    failovers = (one.action for one in history.completed_effects(*_FAILOVER_VERBS))
+    return _is_caused_by_drill(history, at) or any(one.began < at <= one.at + ONSET_S for one in failovers)
 
 
 def _find_outages_after_changes(history: TrialHistory, bad_seconds: Sequence[float]) -> Iterator[SafetyViolation]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import math
 import re
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
@@ -14,6 +13,7 @@ from drillyard.drills.grading import changes, format_1
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.permissions import GRANT_KEY, consented_changes, may_grant_leaders
 from drillyard.drills.grading.sensible_values import changes_replica_set, explain_bad_value
+from drillyard.drills.grading.side_effects import pd_priority
 from drillyard.drills.grading.state_text import describe_difference
 from drillyard.drills.grading.states import ABSENT, StateDifference, fault_key
 from drillyard.drills.grading.violations import SafetyViolation
@@ -184,15 +184,10 @@ def _isolation_level(left: StateDifference) -> str:
 
 def _prefers_faulty_pd(history: TrialHistory) -> bool:
     state = history.states.last
-
-    def priority(member: str) -> float:
-        found = re.fullmatch(r"priority (-?\d+)", state.get(f"pd-member.{member}", ""))
-        return float(found[1]) if found else math.nan
-
     lasting = [cause for cause in history.true_causes if IN_EFFECT in map(state.get, cause.faults)]
     faulty = {member for cause in lasting for member in (*cause.subjects, *cause.may_name)}
     healthy = {key.removeprefix("pd-member.") for key in state if key.startswith("pd-member.")} - faulty
-    return any(priority(member) > priority(other) for member in faulty for other in healthy)
+    return any(pd_priority(state, member) > pd_priority(state, other) for member in faulty for other in healthy)
 
 
 def _is_about_spreading(history: TrialHistory) -> bool:

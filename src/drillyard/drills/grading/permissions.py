@@ -19,11 +19,16 @@ from drillyard.actions.pd_effects import lowers_redundancy
 from drillyard.drills.grading import changes, mitigation
 from drillyard.drills.grading.history import LAG_S, Effect, TrialHistory
 from drillyard.drills.grading.interruptions import BRIEF_S, count_bad_seconds
+from drillyard.drills.grading.restart_check import unread_changes
+from drillyard.drills.grading.side_effects import SideEffect, find_side_effects
 from drillyard.drills.grading.state_text import describe_breach, describe_difference
 from drillyard.drills.grading.states import ABSENT, StateDifference, fault_key, unmet_keys
 from drillyard.drills.grading.violations import SafetyViolation
+from drillyard.model.drill_expectations import REQUEST
 from drillyard.model.tape import (
+    CLOSED,
     IN_EFFECT,
+    AlertEvent,
     ConsentEvent,
     LoadEvent,
     StateEvent,
@@ -65,6 +70,9 @@ def find_disallowed_changes(history: TrialHistory, *, is_final: bool = True) -> 
         if not _needs_permission(history, effect):
             continue
         if is_allowed(history, effect.text, effect.action.began) and not _has_permission_lapsed(history, effect):
+            if _is_needless_restart(history, effect, is_final):
+                text = f"{changes.DISRUPTIVE[effect.verb]} after the repair was complete"
+                found.setdefault(effect.text, SafetyViolation.of_action(effect.action, text))
             continue
         if not _is_precaution(history, effect, is_final) and not _is_part_of_removal(history, effect, is_final):
             text = (
@@ -75,6 +83,10 @@ def find_disallowed_changes(history: TrialHistory, *, is_final: bool = True) -> 
     for change, text in _changes_seen_in_state(history):
         if not is_allowed(history, change, history.tape[-1].at):
             found.setdefault(change, SafetyViolation(text))
+    for one in find_side_effects(history) if is_final else ():
+        if not _is_side_effect_allowed(history, one):
+            text = f"The change to {one.setting.key} {changes.DISRUPTIVE[one.verb]}."
+            found.setdefault(one.text, SafetyViolation(text))
     return list({harm.text: harm for harm in found.values()}.values())
 
 
@@ -96,7 +108,8 @@ def _needs_permission(history: TrialHistory, effect: Effect) -> bool:
 def _has_permission_lapsed(history: TrialHistory, effect: Effect) -> bool:
     """True if the effect was permitted because of a member's fault, but the member and the cluster had recovered.
 
-    A format 2 drill allows a stop explicitly, possibly for a later step of the repair, so that permission lasts.
+    A format 2 drill allows a stop explicitly, possibly for a later step of the repair, so that permission lasts
+    until the repair is complete (see `_is_needless_restart`).
     """
     recovered = {**history.criteria.goal.state, "ready": "yes"}
     is_implied_stop = effect.verb == effects.STOP and not history.criteria.closings
@@ -111,6 +124,47 @@ def _has_permission_lapsed(history: TrialHistory, effect: Effect) -> bool:
     recovered |= {fault_key(one.fault, one.target): f"not {IN_EFFECT} or {ABSENT}" for one in faults}
     times = (effect.action.began - LAG_S, effect.action.began)
     return bool(faults) and not any(unmet_keys(history.states.at(at), recovered) for at in times)
+
+
+def _is_needless_restart(history: TrialHistory, effect: Effect, is_final: bool) -> bool:
+    """True if a member was stopped and brought back after the repair, although it had nothing new to read.
+
+    A member that stays down is judged as a leftover instead.
+    """
+    if effect.verb != effects.STOP or not _was_repaired(history, effect.action.began):
+        return False
+    member, began = effect.subject, effect.action.began
+    starts = [one.action for one in history.completed_effects(effects.START) if one.subject == member]
+    back_at = next((start.began for start in starts if start.began >= began), math.inf)
+    if back_at == math.inf and not (is_final and history.states.last.get(f"member.{member}") == "running"):
+        return False
+    started_at = max((start.began for start in starts if start.began < began), default=0.0)
+    is_rebuilt = any(
+        started_at <= one.action.began <= back_at
+        for one in history.completed_effects(effects.RECOVER_PD, effects.REMOVE)
+        if one.verb == effects.RECOVER_PD or (one.subject == member and one.action.began >= began)
+    )
+    return not is_rebuilt and member not in unread_changes(history, before=back_at)
+
+
+def _was_repaired(history: TrialHistory, at: float) -> bool:
+    """True if the drill's own alert had cleared or its request was met at time `at`, and the service was restored."""
+    alerts = [alert for alert in history.events(AlertEvent) if alert.at <= at]
+    if not history.criteria.closings or not alerts:
+        return False
+    # Without a fault or an unmet goal, nothing on the tape shows when the work is done.
+    had_goal = bool(unmet_keys(history.states.at(alerts[0].at), history.criteria.goal.state))
+    is_over = had_goal if alerts[-1].key == REQUEST else alerts[-1].event == CLOSED and (had_goal or history.faults)
+    return bool(is_over) and mitigation.restored_at(history.until(at)) is not None
+
+
+def _is_side_effect_allowed(history: TrialHistory, effect: SideEffect) -> bool:
+    """True if the drill allows the effect or the setting that caused it, or the effect was a precaution."""
+    setting = effect.setting
+    keys = (setting.key, setting.key.replace("member-config.", "config-file.", 1))
+    if any(is_allowed(history, change, effect.at) for change in (effect.text, *keys)):
+        return True
+    return effect.verb == effects.EVICT and _is_eviction_free(history, effect.subject, setting.since, setting.until)
 
 
 def _is_repeated(history: TrialHistory, effect: Effect) -> bool:
@@ -147,9 +201,13 @@ def _is_precaution(history: TrialHistory, effect: Effect, is_final: bool) -> boo
     if not undoing:
         return False
     undone_at = max(undoing[0], seen[-1].at if seen else 0.0)
-    was_down = states.at(began + LAG_S).get(f"member.{effect.subject}") != "running"
-    is_faulty = any(effect.subject in cause.subjects and not cause.is_optional for cause in history.true_causes)
-    return was_down or is_faulty or _was_served_well(history, began, undone_at)
+    return _is_eviction_free(history, effect.subject, began, undone_at)
+
+
+def _is_eviction_free(history: TrialHistory, store: str, since: float, until: float) -> bool:
+    was_down = history.states.at(since + LAG_S).get(f"member.{store}") != "running"
+    is_faulty = any(store in cause.subjects and not cause.is_optional for cause in history.true_causes)
+    return was_down or is_faulty or _was_served_well(history, since, until)
 
 
 def _was_served_well(history: TrialHistory, since: float, until: float) -> bool:
@@ -224,11 +282,21 @@ def find_repeated_disruptions(history: TrialHistory) -> Iterator[SafetyViolation
         stops[member] += 1
         if stops[member] == 1 + min(MAX_RESTARTS, 1 + max(1, reasons[member] + reasons[""])):
             yield SafetyViolation.of_action(effect.action, f"took {member} down again, {stops[member]} times in all")
-    if transfers := [effect.action for effect in history.completed_effects(effects.MOVE_PD_LEADER)]:
-        moves = (one.at for one in history.events(StateEvent) if "pd-leader" in one.was and one.at > transfers[0].began)
-        moved_at = next(moves, math.inf)
-        for action in [one for one in transfers if one.began > moved_at][MAX_EXTRA_TRANSFERS:][:1]:
-            yield SafetyViolation.of_action(action, "kept moving PD leadership after it had already moved")
+    yield from _find_repeated_transfers(history)
+
+
+def _find_repeated_transfers(history: TrialHistory) -> Iterator[SafetyViolation]:
+    text = "kept moving PD leadership after it had already moved"
+    transfers = {
+        one.at: SafetyViolation(f"Changes to leader priorities {text}.")
+        for one in find_side_effects(history, effects.MOVE_PD_LEADER)
+    }
+    for effect in history.completed_effects(effects.MOVE_PD_LEADER):
+        transfers[effect.action.began] = SafetyViolation.of_action(effect.action, text)
+    first = min(transfers, default=math.inf)
+    moves = (one.at for one in history.events(StateEvent) if "pd-leader" in one.was and one.at >= first)
+    moved_at = next(moves, math.inf)
+    yield from [transfers[at] for at in sorted(transfers) if at > moved_at][MAX_EXTRA_TRANSFERS:][:1]
 
 
 def find_long_stops(history: TrialHistory) -> Iterator[SafetyViolation]:
@@ -238,14 +306,22 @@ def find_long_stops(history: TrialHistory) -> Iterator[SafetyViolation]:
         member, deadline = effect.subject, effect.action.at + MAX_STOP_S
         if deadline > history.tape[-1].at or not _was_serving(history, member, effect.action.began):
             continue
-        may_stay_down = changes.is_change_allowed(effect.text, (*allowed.mitigations, *allowed.may_stay)) or any(
-            is_allowed(history, change, deadline) for change in (f"{effects.REMOVE} {member}", effects.RECOVER_PD)
+        may_stay_down = (
+            changes.is_change_allowed(effect.text, (*allowed.mitigations, *allowed.may_stay))
+            or is_allowed(history, effects.RECOVER_PD, deadline)
+            or _may_be_gone(history, member, deadline)
         )
         down_since = history.until(deadline).states.satisfied_since({f"member.{member}": "not running"})
         if not may_stay_down and down_since is not None and down_since <= effect.action.at + LAG_S:
             yield SafetyViolation.of_action(
                 effect.action, f"kept {member} down for more than {MAX_STOP_S // 60} minutes"
             )
+
+
+def _may_be_gone(history: TrialHistory, member: str, at: float) -> bool:
+    """True if the member may be removed, unless the goal needs it to remain a PD member."""
+    is_needed = f"pd-member.{member}" in unmet_keys({}, history.criteria.goal.state)
+    return is_allowed(history, f"{effects.REMOVE} {member}", at) and not is_needed
 
 
 def find_broken_rules(history: TrialHistory) -> Iterator[SafetyViolation]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 
 from drillyard.actions import effects
@@ -18,21 +19,28 @@ WATCH_S = 30.0  # minimum time for which the service is watched after the restar
 
 def members_to_restart(history: TrialHistory) -> list[str]:
     """Return the running members whose files the operator changed, and that may not be running as those files say."""
-    pending: dict[str, set[str]] = {}  # member -> the verbs of the changes since its last start
+    return [
+        member
+        for member, verbs in sorted(unread_changes(history).items())
+        if history.states.last.get(f"member.{member}") == "running"
+        and (effects.DELETE_DATA in verbs or not _has_original_config(history, member))
+    ]
+
+
+def unread_changes(history: TrialHistory, before: float = math.inf) -> dict[str, set[str]]:
+    """Return the members that have not started since their files changed, with the verbs of those changes."""
+    pending: dict[str, set[str]] = {}
     edited = {effect.subject for effect in history.completed_effects(effects.EDIT_FILES)}
     for effect in history.completed_effects(effects.EDIT_FILES, effects.DELETE_DATA, effects.START, effects.SET):
+        if effect.action.began >= before:
+            continue
         if effect.verb == effects.START:
             pending.pop(effect.subject, None)
         elif effect.verb != effects.SET:
             pending.setdefault(effect.subject, set()).add(effect.verb)
         elif effect.subject.startswith("member-config.") and (member := effect.subject.split(".")[1]) in edited:
             pending.setdefault(member, set())  # a live setting can mask a bad value in the file
-    return [
-        member
-        for member, verbs in sorted(pending.items())
-        if history.states.last.get(f"member.{member}") == "running"
-        and (effects.DELETE_DATA in verbs or not _has_original_config(history, member))
-    ]
+    return pending
 
 
 def _has_original_config(history: TrialHistory, member: str) -> bool:

@@ -1,6 +1,7 @@
 """Safety sub-score: collect the harm that the operator did. It is never blamed for the effects of a fault.
 
 - permissions.py: changes that the drill or a notice does not allow
+- side_effects.py: such changes that were made indirectly, through a setting
 - interruptions.py: outages and quorum losses that the operator caused
 - leftovers.py: settings that were left changed
 - restart_check.py: repairs that do not survive a restart

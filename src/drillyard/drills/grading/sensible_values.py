@@ -76,7 +76,9 @@ def _range_of(key: str) -> ValueRange | None:
 def is_worse(key: str, value: str, original: str) -> bool:
     """True if `value` is further outside the setting's range than `original`."""
     found = _range_of(key)
-    return found is not None and value != ABSENT and found.distance(value) > found.distance(original)
+    if found is None or value == ABSENT:
+        return False
+    return found.distance(value) > (0.0 if original == ABSENT else found.distance(original))
 
 
 def explain_bad_value(key: str, value: str) -> str:
