@@ -86,6 +86,21 @@ def test_voters_are_judged_against_the_placement_rules(tmp_path):
     asyncio.run(scenario())
 
 
+def test_the_fix_for_halted_scheduling_makes_the_cluster_healthy(tmp_path):
+    """The emulated PD cannot be halted, so this fix is not among those of `test_printed_fixes.py`."""
+
+    async def scenario():
+        async with watched_cluster(tmp_path, pd=1, tikv=3) as scene:
+            await scene.pd.request("POST", "/config", {"halt-scheduling": "true"})
+            (finding,) = await scene.views[0].findings()
+            assert finding.cause == "repair-off"
+            ran = await asyncio.to_thread(Shell(tmp_path / "home"), *finding.fix.split("`")[1].split()[1:])
+            assert ran.code == 0, ran
+            await scene.assert_healthy()
+
+    asyncio.run(scenario())
+
+
 def test_rebalancing(tmp_path):
     async def move_a_replica(pd, region):
         holders = {peer["store_id"] for peer in region["peers"]}
@@ -136,7 +151,8 @@ def test_rolling_restart(tmp_path):
     asyncio.run(scenario())
 
 
-def test_an_attached_store_may_be_down_for_a_while_only_if_its_leaders_were_evicted(tmp_path):
+@pytest.mark.parametrize("is_crashing", [False, True], ids=["eviction ends", "second outage"])
+def test_an_attached_store_may_be_down_once_while_its_leaders_are_evicted(tmp_path, is_crashing):
     async def scenario():
         async with watched_cluster(tmp_path, pd=1, tikv=3) as scene:
             own, opened = scene.views[0], scene.incidents[1]
@@ -152,7 +168,13 @@ def test_an_attached_store_may_be_down_for_a_while_only_if_its_leaders_were_evic
             assert opened == []
             assert await scene.views[1].findings() == ()
 
-            await scene.pd.stop_evicting_leaders(store_id)
+            if is_crashing:
+                await own.act("start", "tikv1")
+                await asyncio.sleep(WATCH_S)
+                assert opened == []
+                await own.act("kill", "tikv1")
+            else:
+                await scene.pd.stop_evicting_leaders(store_id)
             await until_async(lambda: f"store-down/tikv-{store_id}" in opened, "the incident opens")
             assert [one.cause for one in await scene.views[1].findings()] == ["store-down"]
 

@@ -2,7 +2,7 @@
 
 On a cluster that Drillyard manages, the journal records each restart. An attached cluster has no such record. There,
 the sign for a store is that its leaders were evicted first. PD members give no sign, so one of them may be down briefly
-while the others still have a quorum.
+while the others still have a quorum. A member that goes down again soon after an outage is not restarting but crashing.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from drillyard.model.topology import Role, quorum
 
 RESTART_S = 120.0  # time for a member to come back, and again for its replicas to catch up
 UNANNOUNCED_PD_RESTART_S = 30.0
+REPEATED_OUTAGE_S = 600.0  # a second outage within this time is not excused
 ROLLING_RESTART_LOCK = "rolling-restart.lock"  # in the cluster's directory; held by `restart --rolling`
 
 
@@ -60,8 +61,14 @@ def _is_restarting(seen: Observation, member: DeployedMember, process: DeployedM
         return process.exit is not None and process.exit.by is EndedBy.RESTART
     if process.running:
         return True
+    if process.is_in_crash_loop or _has_failed_again(process):
+        return False
     if member.role is Role.PD:
         return since_exit_s < UNANNOUNCED_PD_RESTART_S
     listed = seen.cluster_answer(Probe.STORES, ObservedStores) or ObservedStores(())
     store = store_at(listed.stores, member.address)
     return store is not None and store.store_id in listed.evicted and seen.at - store.last_heartbeat < RESTART_S
+
+
+def _has_failed_again(process: DeployedMember) -> bool:
+    return bool(process.earlier_outage_at) and process.ended_at - process.earlier_outage_at < REPEATED_OUTAGE_S

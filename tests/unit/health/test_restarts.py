@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from drillyard.health.incidents import OpenIncidents
-from drillyard.health.restarts import RESTART_S, UNANNOUNCED_PD_RESTART_S
+from drillyard.health.restarts import REPEATED_OUTAGE_S, RESTART_S, UNANNOUNCED_PD_RESTART_S
 from drillyard.model.member import EndedBy
 from drillyard.model.observation import ObservedCount, Probe
 from tests.support.readiness_scenes import NOW, healthy_observation, make_process, stores_seen, with_response
@@ -14,6 +14,12 @@ from tests.support.readiness_scenes import NOW, healthy_observation, make_proces
 def exited(name, by, **more):
     process = make_process(**{"running": False} | more, ended_at=NOW, by=by, is_attached=by is EndedBy.UNREACHED)
     return with_response(Probe.PROCESS, process, name)
+
+
+def again(name, after_s):
+    """An attached member goes down this long after its previous outage began."""
+    process = make_process(running=False, ended_at=NOW, by=EndedBy.UNREACHED, is_attached=True)
+    return with_response(Probe.PROCESS, replace(process, earlier_outage_at=NOW - after_s), name)
 
 
 EVICTED = with_response(Probe.STORES, replace(stores_seen(), evicted=(2,)))
@@ -29,6 +35,9 @@ LATE = with_response(Probe.PENDING_PEER, ObservedCount(1, (2,), stores=(2,)))
         ([exited("tikv1", EndedBy.RESTART), exited("tikv2", EndedBy.RESTART)], "store-down/tikv1", 0),
         ([exited("tikv1", EndedBy.RESTART, running=True, started_at=NOW, paused=True)], "store-down/tikv1", 0),
         ([exited("tikv1", EndedBy.UNREACHED), EVICTED], "store-down/tikv1", RESTART_S),
+        ([again("tikv1", REPEATED_OUTAGE_S - 1), EVICTED], "store-down/tikv1", 0),
+        ([again("tikv1", REPEATED_OUTAGE_S + 1), EVICTED], "store-down/tikv1", RESTART_S),
+        ([again("pd1", 40)], "pd-down/pd1", 0),
         ([exited("tikv1", EndedBy.UNREACHED)], "store-down/tikv1", 0),
         ([exited("pd1", EndedBy.UNREACHED)], "pd-down/pd1", UNANNOUNCED_PD_RESTART_S),
         ([exited("pd1", EndedBy.UNREACHED), exited("pd2", EndedBy.UNREACHED)], "pd-down/pd1", 0),

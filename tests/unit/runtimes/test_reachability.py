@@ -5,7 +5,7 @@ import pytest
 from drillyard.model.observation import ObservedStore
 from drillyard.runtimes.attached import plans
 from drillyard.runtimes.attached.addresses import MappedRoute, is_valid_mapping
-from drillyard.runtimes.attached.discovery import MemberListing
+from drillyard.runtimes.attached.discovery import MemberListing, build_member
 from drillyard.runtimes.attached.reachability import judge_reachability
 from drillyard.runtimes.registry import ATTACHED
 
@@ -51,3 +51,11 @@ def test_only_members_that_are_alive_are_unreachable(
     listed = MemberListing(plan.members, {"tikv-1": store}, {"tikv-1": started_at})
     found = judge_reachability(listed, ("pd0", "tikv-1"), health, plan.first_failures, is_tunnelled=is_tunnelled)
     assert found.unreachable == expected
+
+
+def test_a_member_remembers_when_its_last_outage_began(plan):
+    member, seen = None, []
+    for now, why in enumerate(("", "refused", "refused", "", "", "refused", ""), 100):
+        member = build_member(plan.members[1], None, why, now, (), member)
+        seen.append((member.ended_at, member.earlier_outage_at))
+    assert seen == [(0, 0), (101, 0), (101, 0), (0, 101), (0, 101), (105, 101), (0, 105)]

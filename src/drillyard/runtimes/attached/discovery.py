@@ -117,16 +117,26 @@ def down_reason(failure: ProbeFailure | None, store: ObservedStore | None, is_he
 
 
 def build_member(
-    known: KnownMember, started_at: float | None, why: str, down_since: float, unreachable: tuple[str, ...]
+    known: KnownMember,
+    started_at: float | None,
+    why: str,
+    now: float,
+    unreachable: tuple[str, ...],
+    before: DeployedMember | None,
 ) -> DeployedMember:
+    """Return a member's state. `why` says why it is down, if it is, and `before` is its state at the previous check."""
+    down_since, earlier_outage_at = (before.ended_at, before.earlier_outage_at) if before else (0.0, 0.0)
+    if down_since and not why:
+        earlier_outage_at = down_since
     return DeployedMember(
         name=known.name,
         role=known.role,
         kind=known.kind,
         running=not why,
-        exit=Exit(None, None, False, down_since, by=EndedBy.UNREACHED, error=why) if why else None,
+        exit=Exit(None, None, False, down_since or now, by=EndedBy.UNREACHED, error=why) if why else None,
         started_at=started_at or None,
         addresses=known.addresses,
         is_attached=True,
         unreachable=unreachable,
+        earlier_outage_at=earlier_outage_at,
     )

@@ -56,14 +56,14 @@ async def check_members(
     health = await queries.fetch_pd_health(pd, dial) if pd and needs_health else {}
     is_tunnelled = pd not in pds and all(address in failures for address in pds)
     reach = judge_reachability(listed, failing, health, plan.first_failures, is_tunnelled=is_tunnelled)
-    since = {member.name: member.exit.at for member in before if member.exit is not None}
+    previous = {member.name: member for member in before}
     members = []
     for member in listed.members:
         name, failure = member.name, failures.get(member.addresses["client"])
         unreachable = failing[name] if name in reach.unreachable else ()
         why = "" if unreachable else down_reason(failure, listed.stores.get(name), health.get(name))
         members.append(
-            build_member(member, listed.started_at.get(name), why, since.get(name, environment.now()), unreachable)
+            build_member(member, listed.started_at.get(name), why, environment.now(), unreachable, previous.get(name))
         )
     return tuple(members), reach
 
