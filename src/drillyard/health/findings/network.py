@@ -35,7 +35,7 @@ def _members_expected_nearby(survey: Survey) -> Sequence[SurveyedMember]:
     return [one for one in survey.members if one.store.leaders or one.store.is_evicted or one is leader]
 
 
-def _round_trips_by_member(survey: Survey) -> Mapping[str, list[float]]:
+def round_trips_by_member(survey: Survey) -> Mapping[str, list[float]]:
     """Return the times of each member's working links to other members, whichever end measured them."""
     times = defaultdict(list)
     for member in survey.members:
@@ -48,7 +48,7 @@ def _round_trips_by_member(survey: Survey) -> Mapping[str, list[float]]:
 
 @rule("link-cut", "a store responds to other stores, but not to this machine", (*UNRESPONSIVE, "leaders-evicted"))
 def cut_from_clients(survey: Survey) -> Iterator[Match]:
-    times = _round_trips_by_member(survey)
+    times = round_trips_by_member(survey)
     cut = [one for one in survey.stores if one.round_trips_s.get(CLIENTS, 0) is None and times.get(one.name)]
     if cut:
         yield Match(
@@ -83,7 +83,7 @@ def cut_from_pd(survey: Survey) -> Iterator[Match]:
     explains=(*UNRESPONSIVE, "link-cut", "leaders-evicted"),
 )
 def slow_between_members(survey: Survey) -> Iterator[Match]:
-    best = {name: min(times) for name, times in _round_trips_by_member(survey).items() if len(times) > 1}
+    best = {name: min(times) for name, times in round_trips_by_member(survey).items() if len(times) > 1}
     if slow := [member for member in _members_expected_nearby(survey) if best.get(member.name, 0) > SLOW_LINK_S]:
         yield Match(
             names_of(slow),

@@ -5,14 +5,17 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping
 from dataclasses import replace
+from heapq import nlargest
 
 from drillyard.health.checks import HealthCheck
 from drillyard.health.findings import metrics
 from drillyard.health.findings.applications import OLD_TRANSACTION_S
 from drillyard.health.findings.disks import PD_HUNG_S, PD_SLOW_S
 from drillyard.health.findings.metrics import MetricWindow
+from drillyard.health.findings.network import SLOW_LINK_S, round_trips_by_member
 from drillyard.health.findings.overload import is_under_pressure
 from drillyard.health.findings.survey import SILENT_STATES, Survey, SurveyedJob, SurveyedMember
+from drillyard.model.links import CLIENTS
 from drillyard.model.topology import Role
 from drillyard.operations.survey.pd_state import add_pd_state, read_traffic
 from drillyard.operations.survey.source import LONG_TIMEOUT_S, SurveySource, essential_timeout_s, or_none
@@ -53,6 +56,7 @@ class _Surveyor:
             or_none(source.transactions(_regions_with_oldest_locks(survey)), LONG_TIMEOUT_S),
             or_none(self._read_jobs()),
         )
+        inspected = await self._test_doubtful_links(replace(survey, members=tuple(inspected)), peers)
         traffic = await or_none(read_traffic(source)) if any(map(is_under_pressure, inspected)) else None
         return replace(
             survey,
@@ -97,6 +101,18 @@ class _Surveyor:
             due_at = self._time() + WINDOW_S
         return member
 
+    async def _test_doubtful_links(self, survey: Survey, tested: Mapping[str, list[str]]) -> list[SurveyedMember]:
+        more_peers = _choose_more_peers(survey, tested)
+
+        async def test(member: SurveyedMember) -> SurveyedMember:
+            if not (peers := more_peers.get(member.name)):
+                return member
+            async with self._slots:
+                trips = await or_none(self._source.round_trips(member.name, peers), LONG_TIMEOUT_S)
+            return replace(member, round_trips_s={**(trips or {}), **member.round_trips_s})
+
+        return await asyncio.gather(*map(test, survey.members)) if more_peers else list(survey.members)
+
     async def _read_timestamp_skew(self, survey: Survey) -> float | None:
         return await self._source.timestamps_ahead_s(survey.pd_leader.name) if survey.pd_leader else None
 
@@ -123,6 +139,25 @@ def _choose_peers(survey: Survey) -> Mapping[str, list[str]]:
         is_thorough = at < THOROUGHLY_TESTED_STORES or store.store.state in SILENT_STATES
         peers[store.name] = following + leader if is_thorough else following[:1]
     return peers
+
+
+def _choose_more_peers(survey: Survey, tested: Mapping[str, list[str]]) -> Mapping[str, list[str]]:
+    """Return further peers for the stores that tested only one link, and have no fast link in either direction.
+
+    Their neighbours could be the slow ones. They also test the PD leader and two stores that are likely to be close.
+    """
+    fast = {name for name, times in round_trips_by_member(survey).items() if min(times) <= SLOW_LINK_S}
+    responding = [store for store in survey.stores if store.round_trips_s.get(CLIENTS) is not None]
+    leader = [survey.pd_leader.name] if survey.pd_leader else []
+
+    def closest_to(store: SurveyedMember) -> list[str]:
+        others = (one for one in responding if one is not store and one.name not in tested[store.name])
+        labels = store.store.labels.items()
+        ranked = nlargest(2, others, key=lambda one: (len(labels & one.store.labels.items()), one.name in fast))
+        return [one.name for one in ranked]
+
+    doubtful = (store for store in responding if len(tested[store.name]) == 1 and store.name not in fast)
+    return {store.name: closest_to(store) + leader for store in doubtful}
 
 
 def _regions_with_oldest_locks(survey: Survey) -> list[int]:
