@@ -312,11 +312,16 @@ def test_basics_are_graded(node, shell, name):
     ],
 )
 def test_a_pod_that_does_not_start_has_its_cause(node, shell, variable, value, name):
+    yard, usual = named(shell, "stuck"), dict(shell.env)
     shell.env[variable] = value
-    document = up(node, named(shell, "stuck"), "--pd", "1", "--tikv", "1", "--json").document
+    document = up(node, yard, "--pd", "1", "--tikv", "1", "--json").document
     assert (document["exit_code"], document["error"]["cause"]["name"]) == (exit_codes.MEMBER_EXITED, name), document[
         "error"
     ]
+    # A claim keeps its class, so that fix needs a new cluster. No data exists yet.
+    assert yard("down", *["--delete-data"] * (name == "unbound-claim")).code == exit_codes.OK
+    shell.env = usual
+    assert (ran := up(node, yard, "--pd", "1", "--tikv", "1")).code == exit_codes.OK, ran
 
 
 @pytest.mark.long

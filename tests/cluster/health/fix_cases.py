@@ -40,6 +40,10 @@ def setting(name: str, value: object) -> str:
     return f"act set setting={name} value={value} --yes"
 
 
+def pause_checker(name: str) -> str:
+    return f"""act pd-send method=POST path=/checker/{name} 'body={{"delay": 9999}}' --yes"""
+
+
 def each(command: str, names=STORES) -> list[str]:
     return [command.replace("{}", name) for name in names]
 
@@ -223,6 +227,18 @@ SPACE = [
 ]
 SCHEDULING = [
     Case("repair-off", [setting("schedule.replica-schedule-limit", 0)], ["act set *replica-schedule-limit value=64"]),
+    *(
+        Case("repair-off", [setting(name, wrong)], [f"act set setting={name} value={usual}"], says=ASK, when=name)
+        for name, wrong, usual in (
+            ("schedule.enable-make-up-replica", "false", "true"),
+            ("schedule.enable-remove-down-replica", "false", "true"),
+            ("schedule.max-store-down-time", "48h", "30m"),
+        )
+    ),
+    *(
+        Case(cause, [pause_checker(name), *more], [f"act pd-send */checker/{name} *"], says=ASK, when=f"{name} paused")
+        for cause, name, more in (("repair-off", "rule", []), ("merge-off", "merge", [do.split(40)]))
+    ),
     Case("balance-off", [setting("schedule.leader-schedule-limit", 0)], ["act set *leader-schedule-limit value=4"]),
     Case(
         "balance-off",
@@ -312,10 +328,10 @@ ATTACHED = [
 CASES = [*EXITS, *DATA, *MEMBERSHIP, *LINKS_AND_DISKS, *SPACE, *SCHEDULING, *APPLICATIONS, *ATTACHED]
 
 NOT_PROVOKED = {
-    **dict.fromkeys(("missing-image", "unbound-claim", "unschedulable", "crash-loop"), "needs Kubernetes"),
     **dict.fromkeys(
-        ("pod-rejected", "limit-unsupported", "volume-not-writable"),
+        ("missing-image", "unbound-claim", "unschedulable", "pod-rejected", "limit-unsupported", "volume-not-writable"),
         "needs Kubernetes; test_kubernetes.py follows the fix",
     ),
+    "crash-loop": "needs Kubernetes; test_kubernetes.py brings it about, and its fix only starts the member",
     "removed": "needs Docker; test_compose_failures.py follows the fix",
 }
