@@ -35,13 +35,14 @@ itself fails if the cluster does not recover within two minutes. `verify` still 
 
 On an attached cluster, a store gets two minutes for a restart if its leaders are evicted, clients are served, and no
 other member is at fault. Nothing announces the restart of a PD member, so `watch` allows it 30 s, but a single `verify`
-reports it. Between the end of an eviction and the store's restart, `leaders-evicted` can appear.
+reports it. Between the end of an eviction and the store's restart, `leaders-evicted` can appear. `watch` makes no
+allowance for a member that goes down a second time within ten minutes.
 
 ## What Drillyard reads
 
 Drillyard reads PD's API, and every member's metrics and settings. Each store also forwards an empty request to
-one or two other stores, and some to the PD leader, which measures those links. On a cluster that
-Drillyard runs, it also reads logs, data directories and the results of its load generators.
+one or two other stores, and some to the PD leader, which measures those links. A store without a fast link tests three
+more. On a cluster that Drillyard runs, it also reads logs, data directories and the results of its load generators.
 
 If a store has ever been slow or has rejected requests, its metrics are read again about {WINDOW_S:g} s later, and only
 the change counts. A PD member with signs of a slow disk is watched until its next fsync, for at most
@@ -59,6 +60,7 @@ LIMITS = f"""
   Use [Prometheus](../guides/monitoring.md) for those.
 - Locks are scanned only if all members run. With more than {MAX_LOCK_SCAN_REGIONS} regions, the scan covers the
   {MAX_SUSPECT_REGIONS} regions in which the stores report the oldest resolved timestamps. Emulated stores report none.
+- TiDB's `tidb_gc_life_time` cannot be read without SQL, so a value of more than two days is reported as `gc-off`.
 - Of several failed health checks, only the first is diagnosed. The rules above apply regardless.
 - Thread pools are measured only on stores that are read twice. Real stores update RocksDB's stall time every 10 s, so
   most readings miss it; flow control, which replaces those stalls by default, is always visible.

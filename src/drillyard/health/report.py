@@ -209,6 +209,7 @@ class Problem:
     is_log_telling: bool = True  # True if `log_lines` may say more than the diagnosed cause does
     other_causes: tuple[Cause, ...] = ()  # of the exits that `cause` does not explain
     restarting: tuple[str, ...] = ()  # members whose orderly restart may account for the failure
+    voter_counts: tuple[int, ...] = ()  # the numbers of voters that PD's placement rules require; empty if unknown
 
     def with_evidence(self, saved: SavedEvidence) -> Problem:
         return replace(self, evidence=saved.text, is_saved=saved.is_saved)
@@ -235,6 +236,7 @@ class Report:
     survivability: Survivability | None = None  # None if the checks ended before the regions were fetched
     were_writes_tried: bool = True  # if False, `is_ready` only covers reads
     tiflash: tuple[TiFlashStore, ...] = ()
+    was_already_up: bool = False  # `up` found the cluster running, and started nothing
 
     @property
     def ready_words(self) -> str:

@@ -19,6 +19,7 @@ from drillyard.health.checks import Verdict
 from drillyard.health.exits import CRASH_SIGNALS, ExitedMember, describe_exit
 from drillyard.health.facts import DiagnosisInput, WaitTiming
 from drillyard.health.log_lines import truncate_line
+from drillyard.health.replicas import required_voter_counts
 from drillyard.health.report import (
     ClusterStatus,
     Problem,
@@ -77,6 +78,7 @@ async def explain(cluster: ClusterAccess, picture: ClusterStatus, pace: WaitTimi
         is_log_telling=culprit is None or _log_is_relevant(culprit),
         other_causes=other_causes,
         restarting=() if is_secret else restarting,
+        voter_counts=required_voter_counts(picture.observation),
     )
 
 

@@ -68,6 +68,7 @@ async def survey_cluster(cluster: ClusterAccess, problem: Problem | None) -> Sur
         have_checks_passed=problem is None,
         failed_check=problem.gate if problem else "",
         check_causes=causes,
+        voter_counts=problem.voter_counts if problem else (),
         is_attached=deployment.is_attached,
         is_tidb=deployment.tidb is TidbPresence.PRESENT,
         option=format_name_option(cluster.name),

@@ -65,7 +65,8 @@ async def up(cluster: ClusterAccess, request: UpRequest) -> Report:
             await evidence.save_unrecorded_exits(cluster.runtime, deployment, cluster.clock.now())
         await _start(cluster, plan, entries)
     is_over = partial(_should_abort_start, since=began)
-    return await _wait(cluster, _WaitOptions(cluster.deployment, began, request.timeout_s, is_over, tuple(entries)))
+    report = await _wait(cluster, _WaitOptions(cluster.deployment, began, request.timeout_s, is_over, tuple(entries)))
+    return replace(report, was_already_up=deployment.is_up)
 
 
 async def verify(cluster: ClusterAccess, wait_s: float | None = None) -> Report:

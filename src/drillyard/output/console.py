@@ -207,7 +207,15 @@ def show_verdict(report: Report, findings: Sequence[ClusterFinding]) -> None:
     if report.trouble is None:
         show_ready(report, findings)
     else:
-        show_problem(restate_problem(report.trouble, main, report.deployment), evidence_details(main))
+        details = evidence_details(main) if main else _restart_details(report.trouble, report.deployment)
+        show_problem(restate_problem(report.trouble, main, report.deployment), details)
+
+
+def _restart_details(problem: Problem, cluster_name: str) -> list[tuple[str, str]]:
+    if not problem.restarting:
+        return []
+    wait = f"`drillyard verify --wait{format_name_option(cluster_name)}`"
+    return [("note", f"this looks like an orderly restart of {', '.join(problem.restarting)}; first try {wait}")]
 
 
 def show_ready(report: Report, findings: Sequence[ClusterFinding] = ()) -> None:
@@ -222,7 +230,12 @@ def show_ready(report: Report, findings: Sequence[ClusterFinding] = ()) -> None:
             f" in the network {report.network.name} (see `{program_name()} "
             f"connect{format_name_option(report.deployment)}`)"
         )
-    verdict = summarise(report, findings) if findings else f"{report.deployment} {report.ready_words}{after}: {checks}"
+    words = f"{report.ready_words}{after}"
+    if report.was_already_up:  # it may be in use and slow, which only the findings would show
+        verify = f"{program_name()} verify{format_name_option(report.deployment)}"
+        print_line(f"`{verify}` also looks for problems that the health checks miss, such as a slow disk")
+        words = "was already running" if report.were_writes_tried else report.ready_words
+    verdict = summarise(report, findings) if findings else f"{report.deployment} {words}: {checks}"
     print_line(f"{verdict} ({report.proven}); connect to {where}")
 
 

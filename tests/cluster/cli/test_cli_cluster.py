@@ -66,7 +66,8 @@ def test_the_life_of_a_cluster(drillyard: Shell) -> None:
     again = drillyard("up")
     assert again.code == exit_codes.OK
     last = again.out.splitlines()[-1]
-    assert last.startswith("default is healthy after ")
+    assert last.startswith("default was already running: ")
+    assert "verify` also looks for problems" in again.out
     assert f"health checks pass ({report['proven']}); connect to {','.join(report['pd_endpoints'])}" in last
     assert "health check data-path passed" in again.out
     assert pids(drillyard("status", "--json").document["deployment"]) == pids(report), "members should not restart"

@@ -299,3 +299,17 @@ def test_the_series_of_a_histogram_are_added_up():
     read = window(metrics.select_relevant_lines(page.encode()))
     assert (read.count(name), read.mean_s(name)) == (18, pytest.approx(0.05))
     assert not metrics.has_ever_struggled(read.after)
+
+
+@pytest.mark.parametrize(("voter_counts", "is_replaced"), [((), True), ((3, 5), True), ((1, 3), False)])
+def test_a_store_is_not_replaced_if_a_placement_rule_may_leave_no_other_copy(voter_counts, is_replaced):
+    (finding,) = find_all(replace(host(rejected_store_id=99), voter_counts=voter_counts))
+    assert ("drillyard replace" in finding.fix) == is_replaced
+
+
+@pytest.mark.parametrize(
+    ("age_s", "page", "is_reported"), [(40, "", False), (700, "", True), (40, prewrites(60), True)]
+)
+def test_a_large_transaction_is_routine_under_tidb_unless_it_blocks_others(age_s, page, is_reported):
+    surveyed = survey(page=page, transactions=(SurveyedTransaction(age_s, age_s + 15, True),), is_tidb=True)
+    assert found(surveyed) == [("long-transaction",)] * is_reported

@@ -42,6 +42,14 @@ def test_a_cluster_with_findings_is_not_called_healthy(show):
         assert words in text
 
 
+def test_the_terminal_points_out_an_orderly_restart(capsys):
+    problem = replace(FAILED_CHECK, restarting=("tikv1",))
+    report = Report("x", "attached", problem.ending, False, (), (), (), trouble=problem)
+    for findings, is_shown in (((), True), ((SILENT,), False)):
+        console.show_verdict(report, findings)
+        assert ("orderly restart of tikv1" in capsys.readouterr().err) == is_shown
+
+
 def test_each_fix_is_shown_once(show):
     text = show((SILENT, SLOW), FAILED_CHECK)
     assert (text.count(SILENT.fix), text.count(SLOW.fix)) == (1, 1)

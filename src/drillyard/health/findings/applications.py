@@ -16,6 +16,7 @@ from drillyard.health.findings.rule import (
 from drillyard.health.findings.survey import Survey, SurveyedMember, SurveyedTransaction
 
 OLD_TRANSACTION_S = 15
+TIDB_OLD_TRANSACTION_S = 600  # large transactions are routine there, and readers skip their locks
 RENEWED_FOR_S = 30  # every 10 s, a live client extends its TTL to 20 s ahead
 MIN_CONFLICTS, CONFLICT_SHARE = 5, 0.3
 MAX_LOCK_WAITERS, WAITERS_PER_HOT_KEY, SLOW_LATCH_S = 100, 10, 1.0
@@ -95,12 +96,15 @@ def describe_transaction(age_s: float, lock_ttls_s: Collection[float]) -> Survey
 
 @rule(
     "long-transaction",
-    f"a transaction has held locks for {OLD_TRANSACTION_S} s, and keeps them from expiring",
+    f"a transaction has held locks for {OLD_TRANSACTION_S} s, and keeps them from expiring (under TiDB, "
+    f"{TIDB_OLD_TRANSACTION_S // 60} minutes unless it blocks others)",
     ("hot-key", "resolved-ts-stuck"),
 )
 def long_transaction(survey: Survey) -> Iterator[Match]:
     if ages := [one.age_s for one in survey.transactions if one.is_renewed and one.ttl_s > one.age_s]:
         is_blocking = any(_has_many_conflicts(store) or _has_queued_writes(store) for store in survey.stores)
+        if survey.is_tidb and not is_blocking and max(ages) < TIDB_OLD_TRANSACTION_S:
+            return
         yield Match(
             (),
             f"a transaction has held locks for {max(ages):.0f} s, and its client appears to be alive",

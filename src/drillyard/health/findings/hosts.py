@@ -67,7 +67,8 @@ def data_lost(survey: Survey) -> Iterator[Match]:
         if store.host.other_data_dirs:
             continue
         others = [other for other in survey.stores if other is not store]
-        if len(others) < 2 or survey.settings.get("replication.max-replicas", 0) < 3:
+        voters = min(survey.voter_counts, default=survey.settings.get("replication.max-replicas", 0))
+        if len(others) < 2 or voters < 3:
             fix = "the other stores may not hold a majority of the replicas, so ask the cluster's owner for a backup"
         elif down := [other.name for other in others if not other.is_active]:
             fix = f"bring back {list_briefly(down)} first, and only then replace {store.name}"
