@@ -106,7 +106,7 @@ class DirectSource:
             return ()  # with TTL on API version 1, stores reject all transactional requests
 
     async def _sample_transactions(self, suspect_regions: Sequence[int]) -> tuple[SurveyedTransaction, ...]:
-        async with self._cluster.txn_client(QUERY_TIMEOUT_S) as client:
+        async with self._cluster.txn_client(self._lock_timeout_s) as client:
             if await self._cluster.pd.region_count() <= MAX_LOCK_SCAN_REGIONS:
                 regions = await self._cluster.pd.regions(MAX_LOCK_SCAN_REGIONS)
             else:
