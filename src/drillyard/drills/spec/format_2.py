@@ -171,7 +171,7 @@ class _DrillBuilder:
         faults = [
             fault for phase in phases for fault in phase.faults if fault.kind not in self._unsupported.fault_kinds
         ]
-        return bool(self._file.truth) or any(table.truth for table in (*phases, *faults))
+        return any((self._file.truth, *(phase.truth for phase in phases), *(fault.truth for fault in faults)))
 
     def _true_cause(self, table: TrueCauseTable, targets: Sequence[str]) -> TrueCause:
         subjects = tuple(targets) if table.subjects is None else self._targets.expand_all(table.subjects)
