@@ -245,6 +245,12 @@ def test_a_restart_excuses_only_its_own_member_and_symptoms():
     assert during_restart("bad-config", "tikv3") == [("bad-config", "tikv3")]
 
 
+def test_a_busy_machine_is_no_finding_while_it_only_slows_a_restart():
+    starved = {"check_causes": (failed("cpu-starved", "tikv3"),)}
+    assert found(survey(**starved)) == [("cpu-starved", "tikv3")]
+    assert found(survey(member={"is_restarting": True}, **starved)) == []
+
+
 def test_a_store_does_not_explain_a_failure_of_pd():
     surveyed = survey({"slow_score": 99}, failed_check="timestamps", check_causes=(failed("pd-no-leader"),))
     assert found(surveyed) == [("pd-no-leader",), ("slow-disk", "tikv3")]

@@ -29,7 +29,7 @@ RULES: tuple[Rule, ...] = tuple(
 _MEMBER_IS_DOWN = ("store-down", "store-disconnected", "pd-down", "killed", "stopped")
 _RESTART_SYMPTOMS = (
     *("stopped", "store-down", "store-disconnected", "pd-down", "not-serving", "slow-start", "replica-behind"),
-    *("link-cut", "pd-no-leader", "pd-leader-unreachable", "leaders-evicted", coverage.INCOMPLETE),
+    *("link-cut", "pd-no-leader", "pd-leader-unreachable", "leaders-evicted", "cpu-starved", coverage.INCOMPLETE),
 )
 _PD_CTL_BY_CHECK: dict[str, str] = {
     HealthCheck.PD_QUORUM: "health",
