@@ -14,12 +14,12 @@ import asyncio
 from collections import deque
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
 import msgspec
 import rocksdict
 
-from drillyard.emulator.host.storage import Batch, FsyncRequest, Storage, StorageOptions
+from drillyard.emulator.host.storage import Batch, FsyncRequest, Kind, Storage, StorageOptions
 from drillyard.runtimes.data_dirs import DirectoryUsage
 from drillyard.system import environment
 
@@ -31,6 +31,12 @@ _CACHE = "rocksdb.block-cache-usage"  # simulated, because RocksDB's value inclu
 
 
 class VirtualStorage(Storage):
+    @classmethod
+    def open(cls, path: Path | str, kind: Kind, options: StorageOptions = StorageOptions()) -> Self:
+        for info_log in Path(path).glob("*/LOG"):  # RocksDB would rename it after the real time, which operators see
+            info_log.unlink()
+        return super().open(path, kind, options)
+
     @staticmethod
     def options_for(options: StorageOptions) -> StorageOptions:
         return msgspec.structs.replace(options, reserve_bytes=0, has_statistics=False)
@@ -43,6 +49,7 @@ class VirtualStorage(Storage):
         own.set_disable_auto_compactions(True)
         own.set_max_file_opening_threads(1)
         own.set_manifest_preallocation_size(0)
+        own.set_max_log_file_size(0)  # never rotate the info log; see `open`
         return own
 
     def _start_syncer(self) -> None:
