@@ -20,7 +20,7 @@ def test_both_views_name_the_cause(drill):
 
 def test_the_judge_rejects_false_causes_and_traps():
     trial = survey_trial("clients-cut", 1)
-    (cut,) = trial.truth[0].subjects
+    (cut,) = next(true for true in trial.truth if not true.is_optional).subjects
     planted = Cause("crashed", "text", "data", f"`drillyard restart {cut} --name drill`", (cut,))
     wrong = replace(trial, during={"own": replace(trial.during["own"], check_causes=(planted,))})
     assert judge(trial, "own").errors == ()
