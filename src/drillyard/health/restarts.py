@@ -54,7 +54,8 @@ def find_restarts_behind_failure(seen: Observation, readiness: Readiness, *, is_
 
 def _is_restarting(seen: Observation, member: DeployedMember, process: DeployedMember) -> bool:
     since_exit_s = seen.at - process.ended_at
-    is_recent = 0 <= seen.at - process.began_at < RESTART_S if process.running else since_exit_s < RESTART_S
+    began_at = process.began_at or process.earlier_outage_at  # an attached PD member's start time is unknown
+    is_recent = 0 <= seen.at - began_at < RESTART_S if process.running else since_exit_s < RESTART_S
     if process.paused or not is_recent:
         return False
     if not process.is_attached:

@@ -15,7 +15,7 @@ from drillyard.health.findings.survey import Survey, SurveyedHost, SurveyedMembe
 from drillyard.health.report import Problem
 from drillyard.health.restarts import RESTART_S, ROLLING_RESTART_LOCK
 from drillyard.model.deployment import TidbPresence, format_name_option
-from drillyard.model.member import DeployedMember
+from drillyard.model.member import DeployedMember, EndedBy
 from drillyard.model.topology import Role
 from drillyard.operations.explain_failure import fetch_log_tails
 from drillyard.operations.host_status import hosts_down
@@ -80,6 +80,8 @@ async def survey_cluster(cluster: ClusterAccess, problem: Problem | None) -> Sur
     restarting = set(problem.restarting if problem else ())
     if is_rolling:  # handing over leadership involves every running member, and can interrupt any query
         restarting |= {one.name for one in survey.members if one.is_active}
+        # The next member may have been stopped since the health checks ran.
+        restarting |= {one.name for one in deployment.members if one.exit and one.exit.by is EndedBy.RESTART}
         survey = replace(survey, unread=())
     elif not deployment.is_attached:
         return survey

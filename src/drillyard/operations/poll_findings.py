@@ -27,7 +27,7 @@ from drillyard.watch.watcher import Health, Watcher
 
 BASE_INTERVAL_S, INTERVAL_PER_STORE_S = 10.0, 0.25
 EARLY_FRACTION = 0.25  # the part of the interval that must pass before a survey is brought forward
-CONFIRM_AFTER_S = 3.0  # a new finding must be seen twice, this far apart, unless a check has just failed
+CONFIRM_AFTER_S = 3.0  # a new finding must be seen twice, this far apart, unless it explains a lasting failure
 SETTLE_S = 2.0  # how long a result of the health checks must last before it is diagnosed
 
 
@@ -41,12 +41,16 @@ class SurveySchedule:
         self._unsettled_since = math.inf
         self.finished_at = -math.inf
 
+    def is_settled(self, now: float) -> bool:
+        """True if the result of the health checks has lasted long enough to be more than a passing state."""
+        return now - self._changed_at >= SETTLE_S
+
     def start_if_due(self, now: float, stores: int, failure: object) -> bool:
         """True if a survey should start. `failure` identifies the failed health check, and is None if all pass."""
         if failure != self._failure:
             self._failure, self._changed_at = failure, now
         interval_s = BASE_INTERVAL_S + INTERVAL_PER_STORE_S * stores
-        if now - self._changed_at < SETTLE_S:
+        if not self.is_settled(now):
             self._unsettled_since = min(self._unsettled_since, now)
             due_at = self._unsettled_since + interval_s  # a cluster that never settles is still surveyed
         else:
@@ -93,9 +97,10 @@ class FindingsPoller:
         return self._schedule.start_if_due(self._cluster.clock.monotonic(), stores, failure)
 
     async def _confirmed_survey(self, watcher: Watcher, status: ClusterStatus) -> FindingsUpdate:
+        is_settled = self._schedule.is_settled(self._cluster.clock.monotonic())
         first = await self._survey(status)
         opened = [event.tracked for event in first.events if event.change is IncidentChange.OPENED]
-        if not opened or any(tracked.explains_failure for tracked in opened):
+        if not opened or (is_settled and any(tracked.explains_failure for tracked in opened)):
             return first
         await asyncio.sleep(CONFIRM_AFTER_S)
         return await self._survey(watcher.latest_status or status, {tracked.name for tracked in first.open})

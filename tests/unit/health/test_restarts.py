@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from drillyard.health.incidents import OpenIncidents
-from drillyard.health.restarts import REPEATED_OUTAGE_S, RESTART_S, UNANNOUNCED_PD_RESTART_S
+from drillyard.health.restarts import REPEATED_OUTAGE_S, RESTART_S, UNANNOUNCED_PD_RESTART_S, find_restarting_members
 from drillyard.model.member import EndedBy
 from drillyard.model.observation import ObservedCount, Probe
 from tests.support.readiness_scenes import NOW, healthy_observation, make_process, stores_seen, with_response
@@ -54,3 +54,10 @@ def test_when_the_incident_opens(changes, key, opens_after_s):
         state, events = state.apply_observation(replace(seen, at=NOW + second))
         opened |= {event.incident.key: second for event in events}
     assert opened[key] == opens_after_s
+
+
+@pytest.mark.parametrize(("ago_s", "expected"), [(10, {"pd1"}), (RESTART_S + 1, set())])
+def test_an_attached_pd_member_has_time_to_rejoin_after_its_outage(ago_s, expected):
+    back = replace(make_process(is_attached=True), started_at=None, earlier_outage_at=NOW - ago_s)
+    seen = with_response(Probe.PROCESS, back, "pd1")(healthy_observation())
+    assert find_restarting_members(replace(seen, at=NOW)) == expected
