@@ -19,7 +19,8 @@ from typing import Any, Self
 import msgspec
 import rocksdict
 
-from drillyard.emulator.host.storage import Batch, FsyncRequest, Kind, Storage, StorageOptions
+from drillyard.emulator.host.data_directory import Kind
+from drillyard.emulator.host.storage import Batch, FsyncRequest, Storage, StorageOptions
 from drillyard.runtimes.data_dirs import DirectoryUsage
 from drillyard.system import environment
 
