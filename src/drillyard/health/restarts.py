@@ -7,7 +7,7 @@ while the others still have a quorum. A member that goes down again soon after a
 
 from __future__ import annotations
 
-from drillyard.health.checks import Readiness
+from drillyard.health.checks import CheckStatus, HealthCheck, Readiness
 from drillyard.health.replicas import failed_writes
 from drillyard.model.member import DeployedMember, EndedBy
 from drillyard.model.observation import Observation, ObservedStores, Probe, store_at
@@ -50,6 +50,19 @@ def find_restarts_behind_failure(seen: Observation, readiness: Readiness, *, is_
     at_fault = {name for verdict in readiness.verdicts for name in verdict.members}
     is_serving = not failed_writes(seen) and not any(one.failure for one in seen.readings_for(Probe.TIMESTAMPS))
     return tuple(sorted(at_fault)) if is_serving and at_fault <= restarting & announced else ()
+
+
+def find_pds_in_transition(seen: Observation, readiness: Readiness, failing_for_s: float) -> tuple[str, ...]:
+    """Return all PD members if one of them may be shutting down or rejoining, while PD still serves clients.
+
+    Such a member accepts connections but fails requests, and so do the requests that the others forward to it.
+    """
+    failed = readiness.first_closed
+    if failed is None or failed.gate is not HealthCheck.PD_QUORUM or failing_for_s >= UNANNOUNCED_PD_RESTART_S:
+        return ()
+    if readiness.of(HealthCheck.TIMESTAMPS).status is not CheckStatus.HOLDS or failed_writes(seen):
+        return ()
+    return tuple(pd.name for pd in seen.started.members_with_role(Role.PD))
 
 
 def _is_restarting(seen: Observation, member: DeployedMember, process: DeployedMember) -> bool:

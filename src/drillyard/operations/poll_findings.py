@@ -17,7 +17,7 @@ from drillyard.errors import DrillyardError
 from drillyard.health.facts import WaitTiming
 from drillyard.health.incidents import IncidentChange, IncidentEvent
 from drillyard.health.report import ClusterStatus, Problem, ReportOutcome, agreed_pd_leader
-from drillyard.health.restarts import find_restarts_behind_failure
+from drillyard.health.restarts import find_pds_in_transition, find_restarts_behind_failure
 from drillyard.model.topology import Role
 from drillyard.operations.explain_failure import explain
 from drillyard.operations.findings import collect_findings
@@ -41,16 +41,16 @@ class SurveySchedule:
         self._unsettled_since = math.inf
         self.finished_at = -math.inf
 
-    def is_settled(self, now: float) -> bool:
-        """True if the result of the health checks has lasted long enough to be more than a passing state."""
-        return now - self._changed_at >= SETTLE_S
+    def unchanged_for_s(self, now: float) -> float:
+        """Return how long the health checks have given the same result."""
+        return now - self._changed_at
 
     def start_if_due(self, now: float, stores: int, failure: object) -> bool:
         """True if a survey should start. `failure` identifies the failed health check, and is None if all pass."""
         if failure != self._failure:
             self._failure, self._changed_at = failure, now
         interval_s = BASE_INTERVAL_S + INTERVAL_PER_STORE_S * stores
-        if not self.is_settled(now):
+        if self.unchanged_for_s(now) < SETTLE_S:
             self._unsettled_since = min(self._unsettled_since, now)
             due_at = self._unsettled_since + interval_s  # a cluster that never settles is still surveyed
         else:
@@ -97,7 +97,7 @@ class FindingsPoller:
         return self._schedule.start_if_due(self._cluster.clock.monotonic(), stores, failure)
 
     async def _confirmed_survey(self, watcher: Watcher, status: ClusterStatus) -> FindingsUpdate:
-        is_settled = self._schedule.is_settled(self._cluster.clock.monotonic())
+        is_settled = self._schedule.unchanged_for_s(self._cluster.clock.monotonic()) >= SETTLE_S
         first = await self._survey(status)
         opened = [event.tracked for event in first.events if event.change is IncidentChange.OPENED]
         if not opened or (is_settled and any(tracked.explains_failure for tracked in opened)):
@@ -109,6 +109,10 @@ class FindingsPoller:
         if is_in_trial(status.deployment.directory):
             return FindingsUpdate(self._cluster.clock.now())
         problem = await explain_current_state(self._cluster, status)
+        if problem is not None and status.deployment.is_attached:
+            failing_for_s = self._schedule.unchanged_for_s(self._cluster.clock.monotonic())
+            pds = find_pds_in_transition(status.observation, status.readiness, failing_for_s)
+            problem = replace(problem, restarting=problem.restarting or pds)
         findings = await collect_findings(self._cluster, problem)
         has_pd_leader = bool(agreed_pd_leader(status.observation))
         return track_findings(

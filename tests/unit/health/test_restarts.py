@@ -4,10 +4,17 @@ from dataclasses import replace
 
 import pytest
 
+from drillyard.health.checks import evaluate_health
 from drillyard.health.incidents import OpenIncidents
-from drillyard.health.restarts import REPEATED_OUTAGE_S, RESTART_S, UNANNOUNCED_PD_RESTART_S, find_restarting_members
+from drillyard.health.restarts import (
+    REPEATED_OUTAGE_S,
+    RESTART_S,
+    UNANNOUNCED_PD_RESTART_S,
+    find_pds_in_transition,
+    find_restarting_members,
+)
 from drillyard.model.member import EndedBy
-from drillyard.model.observation import ObservedCount, Probe
+from drillyard.model.observation import ObservedCount, Probe, ProbeFailure
 from tests.support.readiness_scenes import NOW, healthy_observation, make_process, stores_seen, with_response
 
 
@@ -61,3 +68,22 @@ def test_an_attached_pd_member_has_time_to_rejoin_after_its_outage(ago_s, expect
     back = replace(make_process(is_attached=True), started_at=None, earlier_outage_at=NOW - ago_s)
     seen = with_response(Probe.PROCESS, back, "pd1")(healthy_observation())
     assert find_restarting_members(replace(seen, at=NOW)) == expected
+
+
+@pytest.mark.parametrize(
+    ("failing", "for_s", "is_excused"),
+    [
+        ([Probe.PD_HEALTH], 5, True),
+        ([Probe.PD_HEALTH], UNANNOUNCED_PD_RESTART_S, False),
+        ([Probe.PD_HEALTH, Probe.TIMESTAMPS], 5, False),
+        ([], 5, False),
+    ],
+)
+def test_a_pd_member_that_fails_requests_is_excused_briefly_while_clients_are_served(failing, for_s, is_excused):
+    healthy = healthy_observation()
+    broken = [healthy.readings_for(probe)[-1] for probe in failing]
+    failure = {"answer": None, "failure": ProbeFailure("status", "HTTP 500")}
+    seen = replace(
+        healthy, readings=tuple(replace(one, **failure) if one in broken else one for one in healthy.readings)
+    )
+    assert bool(find_pds_in_transition(seen, evaluate_health(seen), for_s)) == is_excused
