@@ -31,7 +31,7 @@ from drillyard.runtimes.contract import MemberRoute, UpRequest
 from drillyard.runtimes.dispatch import RuntimeDispatcher
 from drillyard.runtimes.home import Home
 from drillyard.system.waiting import Clock
-from drillyard.wire import errorpb, kvrpcpb, metapb, pdpb, services
+from drillyard.wire import errorpb, kvrpcpb, metapb, pdpb, services, tikvpb
 from drillyard.wire.rpc import Handlers, ServerStream
 
 CLUSTER = 7711284821453302416
@@ -331,7 +331,16 @@ class StubCluster:
                 world.keys[b"late"] = b"write"
             return kvrpcpb.RawDeleteRangeResponse()
 
+        async def scan_locks(stream: ServerStream[tikvpb.BatchCommandsRequest, tikvpb.BatchCommandsResponse]) -> None:
+            """Report no locks. Lock scans are the only batched commands that these tests send."""
+            async for batch in stream:
+                response = tikvpb.BatchCommandsResponse(request_ids=batch.request_ids)
+                for _ in batch.requests:
+                    response.responses.add().scan_lock.SetInParent()
+                await stream.send(response)
+
         return {
+            services.TIKV.BatchCommands: scan_locks,
             services.TIKV.RawPut: put,
             services.TIKV.RawGet: get,
             services.TIKV.RawDelete: delete,

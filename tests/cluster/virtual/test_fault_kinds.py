@@ -4,8 +4,11 @@ import asyncio
 
 import pytest
 
+from drillyard.clients import calls
+from drillyard.clients.region_requests import RequestNotApplied
 from drillyard.faults import inject
 from drillyard.faults.fault import Fault, FaultRefused
+from drillyard.inputs.topology_file import parse_topology
 from drillyard.model.topology import Profile, Topology
 from drillyard.operations.host_status import memory_limit_of
 from drillyard.operations.rolling_restart import restart_all
@@ -164,8 +167,13 @@ def test_a_large_cluster_is_scanned_for_locks_only_in_suspect_regions(virtual_cl
     virtual_cluster(steps)
 
 
-def test_a_lock_scan_that_times_out_is_reported(virtual_cluster, monkeypatch):
-    monkeypatch.setattr(direct, "sample_old_locks", lambda *_: asyncio.sleep(60))
+@pytest.mark.parametrize("fails_after_s", [0, 60], ids=["rejected", "timed out"])
+def test_a_lock_scan_that_fails_is_reported(virtual_cluster, monkeypatch, fails_after_s):
+    async def scan(*_):
+        await asyncio.sleep(fails_after_s)
+        raise RequestNotApplied(calls.STATUS, "the store rejected the scan")
+
+    monkeypatch.setattr(direct, "sample_old_locks", scan)
 
     async def steps(cluster):
         assert [one.cause for one in await current_findings(cluster)] == ["diagnosis-incomplete"]
@@ -180,3 +188,12 @@ def test_a_finished_rolling_restart_excuses_no_failure(virtual_cluster):
             assert (await current_findings(cluster))[0].subjects == (report.pd_leader,)
 
     virtual_cluster(steps)
+
+
+@pytest.mark.parametrize("api_version", [1, 2])
+def test_locks_can_be_scanned_on_stores_with_ttl(virtual_cluster, api_version):
+    async def steps(cluster):
+        assert await direct.DirectSource(cluster).transactions([]) == ()
+
+    storage = f"{{ api-version = {api_version}, enable-ttl = true }}"
+    virtual_cluster(steps, parse_topology(f"pd = 1\ntikv = 3\ntikv-config.storage = {storage}"))

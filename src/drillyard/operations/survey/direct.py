@@ -13,11 +13,9 @@ from typing import Any
 import msgspec
 
 from drillyard.access import ClusterAccess
-from drillyard.clients import calls
 from drillyard.clients.old_locks import sample_old_locks
 from drillyard.clients.pd import create_channel
 from drillyard.clients.pd_api import parse_key_range
-from drillyard.clients.region_requests import RequestNotApplied
 from drillyard.clients.timestamps import physical_ms
 from drillyard.health.findings.applications import OLD_TRANSACTION_S, describe_transaction
 from drillyard.health.findings.metrics import select_relevant_lines
@@ -97,16 +95,7 @@ class DirectSource:
     async def transactions(self, suspect_regions: Sequence[int]) -> tuple[SurveyedTransaction, ...]:
         if not all(member.running and not member.paused for member in self._members.values()):
             return ()
-        try:
-            async with asyncio.timeout(self._lock_timeout_s):
-                return await self._sample_transactions(suspect_regions)
-        except RequestNotApplied as failure:
-            if failure.kind == calls.TIMED_OUT:
-                raise
-            return ()  # with TTL on API version 1, stores reject all transactional requests
-
-    async def _sample_transactions(self, suspect_regions: Sequence[int]) -> tuple[SurveyedTransaction, ...]:
-        async with self._cluster.txn_client(self._lock_timeout_s) as client:
+        async with asyncio.timeout(self._lock_timeout_s), self._cluster.txn_client(self._lock_timeout_s) as client:
             if await self._cluster.pd.region_count() <= MAX_LOCK_SCAN_REGIONS:
                 regions = await self._cluster.pd.regions(MAX_LOCK_SCAN_REGIONS)
             else:
