@@ -134,18 +134,19 @@ def test_rolling_restart(tmp_path):
 
             async def watch(view):
                 async for change in view.watch_with_findings():
-                    findings.extend(change.findings if isinstance(change, FindingsUpdate) else ())
+                    if isinstance(change, FindingsUpdate):
+                        findings.extend(f"watching {view.name}: {one}" for one in change.findings)
 
             async with asyncio.TaskGroup() as tasks:
                 watchers = [tasks.create_task(watch(view)) for view in scene.views]
                 restart = tasks.create_task(asyncio.to_thread(Shell(tmp_path / "home", 400), "restart", "--rolling"))
                 while not restart.done():
-                    findings += await scene.views[0].findings()
+                    findings.extend(f"one check: {one}" for one in await scene.views[0].findings())
                     await asyncio.sleep(0.2)
                 for watcher in watchers:
                     watcher.cancel()
             assert restart.result().code == 0, restart.result()
-            assert not findings, "\n".join(map(str, findings))
+            assert not findings, "\n".join(findings)
             await scene.assert_healthy()
 
     asyncio.run(scenario())

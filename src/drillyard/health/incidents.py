@@ -21,7 +21,7 @@ from enum import StrEnum
 
 from drillyard.health.checks import has_too_few_replicas
 from drillyard.health.replicas import blocking_full_stores, failed_writes, find_lagging_followers, lag_reported_by_pd
-from drillyard.health.restarts import find_restarting_members
+from drillyard.health.restarts import PD_LEADER_HANDOVER_S, find_restarting_members
 from drillyard.model.member import DeployedMember
 from drillyard.model.observation import (
     REGION_CHECKS,
@@ -141,7 +141,7 @@ class OpenIncidents:
                 closed.append(IncidentEvent(at, IncidentChange.CLOSED, replace(known, last=at)))
         for key, finding in findings.items():
             known = incidents.get(key) or Incident(finding, at, at)
-            lasts = at - known.first >= _min_duration_s(finding)
+            lasts = at - known.first >= _min_duration_s(finding, observation)
             if lasts and not known.is_open and not _is_due_to_restart(finding, observation):
                 known = replace(known, is_open=True)
                 opened.append(IncidentEvent(at, IncidentChange.OPENED, known))
@@ -149,7 +149,11 @@ class OpenIncidents:
         return OpenIncidents(incidents), (*opened, *closed)
 
 
-def _min_duration_s(finding: Finding) -> float:
+def _min_duration_s(finding: Finding, observation: Observation) -> float:
+    if finding.symptom is Symptom.PD_UNAVAILABLE:
+        pds = (pd.name for pd in observation.started.members_with_role(Role.PD))
+        if not find_restarting_members(observation).isdisjoint(pds):
+            return PD_LEADER_HANDOVER_S
     return 0.0 if finding.is_certain else MIN_DURATION_S.get(finding.symptom, UNRESPONSIVE_S)
 
 

@@ -15,8 +15,8 @@ from drillyard.model.topology import Role, quorum
 
 RESTART_S = 120.0  # time for a member to come back, and again for its replicas to catch up
 UNANNOUNCED_PD_RESTART_S = 30.0
+PD_LEADER_HANDOVER_S = 5.0  # how long timestamps may pause when a rolling restart reaches the PD leader
 REPEATED_OUTAGE_S = 600.0  # a second outage within this time is not excused
-ROLLING_RESTART_LOCK = "rolling-restart.lock"  # in the cluster's directory; held by `restart --rolling`
 
 
 def find_restarting_members(seen: Observation) -> set[str]:

@@ -79,6 +79,7 @@ async def explain(cluster: ClusterAccess, picture: ClusterStatus, pace: WaitTimi
         other_causes=other_causes,
         restarting=() if is_secret else restarting,
         voter_counts=required_voter_counts(picture.observation),
+        checked_at=picture.observation.at,
     )
 
 

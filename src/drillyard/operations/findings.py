@@ -13,7 +13,7 @@ from drillyard.health.findings.finding import ClusterFinding
 from drillyard.health.findings.rules import find_all
 from drillyard.health.findings.survey import Survey, SurveyedHost, SurveyedMember
 from drillyard.health.report import Problem
-from drillyard.health.restarts import RESTART_S, ROLLING_RESTART_LOCK
+from drillyard.health.restarts import RESTART_S
 from drillyard.model.deployment import TidbPresence, format_name_option
 from drillyard.model.member import DeployedMember, EndedBy
 from drillyard.model.topology import Role
@@ -21,8 +21,8 @@ from drillyard.operations.explain_failure import fetch_log_tails
 from drillyard.operations.host_status import hosts_down
 from drillyard.operations.survey.source import essential_timeout_s
 from drillyard.runtimes.data_dirs import list_data_dirs
+from drillyard.runtimes.rolling_restart_lock import has_rolling_restart_run_since
 from drillyard.runtimes.trial_lock import is_in_trial
-from drillyard.system.locks import is_held
 
 # With these causes, whatever responds at the members' addresses may not be this cluster.
 NOT_SURVEYED = ("foreign-cluster", "addresses-unreachable")
@@ -44,7 +44,7 @@ async def survey_cluster(cluster: ClusterAccess, problem: Problem | None) -> Sur
 
     deployment = cluster.deployment
     causes = (problem.cause, *problem.other_causes) if problem and problem.cause else ()
-    is_rolling = is_held(deployment.directory / ROLLING_RESTART_LOCK)
+    began = problem.checked_at if problem and problem.checked_at else cluster.clock.now()
     tls_paths = next((member.tls_paths for member in deployment.topology.members if member.tls_paths), ())
     if deployment.address_map:
         await cluster.connect()
@@ -78,7 +78,8 @@ async def survey_cluster(cluster: ClusterAccess, problem: Problem | None) -> Sur
     await cluster.connect()
     survey = await take_survey(DirectSource(cluster, essential_timeout_s(known)), known)
     restarting = set(problem.restarting if problem else ())
-    if is_rolling:  # handing over leadership involves every running member, and can interrupt any query
+    if has_rolling_restart_run_since(deployment.directory, began):
+        # Handing over leadership involves every running member, and can interrupt any query.
         restarting |= {one.name for one in survey.members if one.is_active}
         # The next member may have been stopped since the health checks ran.
         restarting |= {one.name for one in deployment.members if one.exit and one.exit.by is EndedBy.RESTART}

@@ -16,14 +16,14 @@ from drillyard.clients.calls import CallFailed
 from drillyard.clients.pd_api import EVICTION
 from drillyard.errors import RuntimeRefusal, WrongState
 from drillyard.health.report import Report
-from drillyard.health.restarts import ROLLING_RESTART_LOCK
 from drillyard.model.deployment import Operation, format_name_option
 from drillyard.model.topology import Role
 from drillyard.operations.host_status import require_host_reachable
 from drillyard.operations.operate import operate
 from drillyard.operations.up import verify
 from drillyard.runtimes.release_check import check_release_before_start
-from drillyard.system.locks import command_lock, hold_lock
+from drillyard.runtimes.rolling_restart_lock import hold_rolling_restart_lock
+from drillyard.system.locks import command_lock
 from drillyard.system.waiting import Deadline, poll_until, run_shielded
 
 RECOVERY_TIMEOUT_S = 120.0  # timeout for each member to recover
@@ -41,7 +41,7 @@ async def restart_all(cluster: ClusterAccess) -> Report:
     check_release_before_start(deployment, *(member.name for member in deployment.members))
     with (
         command_lock(deployment.directory, "restart --rolling", "scale.lock"),
-        hold_lock(deployment.directory / ROLLING_RESTART_LOCK),
+        hold_rolling_restart_lock(deployment.directory, cluster.clock.now),
     ):
         return await _restart_each(cluster)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+from dataclasses import replace
 from functools import partial
 from itertools import pairwise
 
@@ -13,6 +14,8 @@ from drillyard import Cluster
 from drillyard.clients.tikv import RawClient
 from drillyard.errors import WrongState
 from drillyard.model.topology import Topology
+from drillyard.operations.findings import collect_findings
+from drillyard.operations.up import verify
 from tests.support.attempts import served
 
 
@@ -51,6 +54,22 @@ def test_members_are_restarted_one_after_the_other_while_clients_write(virtual_c
         turns = turns[len(before) :]  # skip the first start of each member
         assert len(turns) == 2 * len(before), "each member should restart exactly once"
         assert all(a[1] == b[1] for a, b in list(pairwise(turns))[::2]), "restarts should not overlap"
+
+    virtual_cluster(steps)
+
+
+def test_a_health_check_that_outlasts_the_restart_gives_no_finding(virtual_cluster):
+    async def steps(access):
+        cluster, problems = Cluster(access.scope, access.name), []
+        restart = asyncio.create_task(cluster.rolling_restart())
+        while not restart.done():
+            problems.append((await verify(access)).trouble)
+            await asyncio.sleep(0.05)
+        seen_during_restart = [problem for problem in problems if problem is not None][-1]
+        assert await collect_findings(access, seen_during_restart) == ()
+
+        checked_later = replace(seen_during_restart, checked_at=access.clock.now() + 1)
+        assert await collect_findings(access, checked_later) != ()
 
     virtual_cluster(steps)
 

@@ -7,6 +7,7 @@ import pytest
 from drillyard.health.checks import evaluate_health
 from drillyard.health.incidents import OpenIncidents
 from drillyard.health.restarts import (
+    PD_LEADER_HANDOVER_S,
     REPEATED_OUTAGE_S,
     RESTART_S,
     UNANNOUNCED_PD_RESTART_S,
@@ -61,6 +62,19 @@ def test_when_the_incident_opens(changes, key, opens_after_s):
         state, events = state.apply_observation(replace(seen, at=NOW + second))
         opened |= {event.incident.key: second for event in events}
     assert opened[key] == opens_after_s
+
+
+@pytest.mark.parametrize(("restarted", "opens_after_s"), [("pd1", PD_LEADER_HANDOVER_S), ("tikv1", 1)])
+def test_timestamps_may_pause_briefly_while_pd_members_are_being_restarted(restarted, opens_after_s):
+    back = exited(restarted, EndedBy.RESTART, running=True, started_at=NOW)
+    seen = back(healthy_observation())
+    failed = replace(seen.cluster_reading(Probe.TIMESTAMPS), answer=None, failure=ProbeFailure("status", "no leader"))
+    seen = replace(seen, readings=(*(one for one in seen.readings if one.probe is not Probe.TIMESTAMPS), failed))
+    state, opened = OpenIncidents(), {}
+    for second in range(10):
+        state, events = state.apply_observation(replace(seen, at=NOW + second))
+        opened |= {event.incident.key: second for event in events}
+    assert opened == {"pd-unavailable": opens_after_s}
 
 
 @pytest.mark.parametrize(("ago_s", "expected"), [(10, {"pd1"}), (RESTART_S + 1, set())])
