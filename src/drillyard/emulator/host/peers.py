@@ -107,6 +107,7 @@ class Transport:
         self._sending = asyncio.Semaphore(options.snapshots)
         self._receiving = 0
         self._closed = False
+        self._loop = asyncio.get_running_loop()
 
     def set_identity(self, cluster_id: int, member_id: int) -> None:
         """Set this member's cluster id and member (or store) id. Incoming messages are rejected until then."""
@@ -123,7 +124,7 @@ class Transport:
         self._unsent[target] = [envelope]
         if not self._is_flush_due:
             self._is_flush_due = True
-            asyncio.get_running_loop().call_soon(self.flush)  # batch everything sent in this loop iteration
+            self._loop.call_soon(self.flush)  # batch everything sent in this loop iteration
 
     def expect_flush(self) -> None:
         """Promise to call `flush` in this event loop iteration, so that `send` need not schedule it."""
@@ -292,7 +293,7 @@ class Transport:
         hello = self._build_hello(target).SerializeToString()
         try:
             async with asyncio.timeout(self._options.connect_s):
-                _, sender = await asyncio.get_running_loop().create_connection(
+                _, sender = await self._loop.create_connection(
                     lambda: PeerSender(hello, on_room, on_answer), host, port, ssl=tls.client_context(address, tls.GRPC)
                 )
         except TimeoutError:

@@ -216,7 +216,8 @@ class Storage:
     def get_many(self, keys: list[bytes]) -> list[bytes | None]:
         self._ensure_alive()
         try:
-            values: list[bytes | None] = self._database.get(keys)
+            database = self._database  # RocksDB's MultiGet is slower than Get for a single key
+            values: list[bytes | None] = [database.get(keys[0])] if len(keys) == 1 else database.get(keys)
         except Exception as error:  # rocksdict raises bare Exception
             self._fail_and_raise(error)
         return values

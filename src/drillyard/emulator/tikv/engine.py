@@ -358,26 +358,29 @@ class Engine:
         self._is_woken = False
         if self._is_stopped:
             return
+        store = self.store
         self._transport.expect_flush()
         try:
-            if self.store.has_ready:
+            if store.has_ready:
                 self._process_regions()
             else:
                 self.on_turn(0.0)
-            for message in self.store.take_messages():
+            if not store.has_output:
+                return
+            for message in store.take_messages():
                 self._transport.send(message.to, pack_message(message))
         except _FATAL_ERRORS as error:
             self._stop_with_error(error)
             return
         finally:
             self._transport.flush()
-        if due := self.store.take_regions_to_report():
+        if due := store.take_regions_to_report():
             self.on_reports_due(due)
 
     def _process_regions(self) -> None:
         began = self.turn_began = self._now()
-        applied = 0
-        for store_ready in self.store.ready(self._batch):
+        applied, store = 0, self.store
+        for store_ready in store.ready(self._batch):
             self._execution.stage(store_ready)
             applied |= store_ready.work.applied
             if self._now() >= began + MAX_TURN_S:  # time is up, so let other tasks run
@@ -387,7 +390,7 @@ class Engine:
         self.on_turn(took_s)
         if applied:
             self.on_applied(took_s)
-        if self.store.has_ready:
+        if store.has_ready:
             self.wake()
 
     # ---- callbacks for `ReadyExecutor` ----

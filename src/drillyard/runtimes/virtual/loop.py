@@ -13,7 +13,7 @@ import asyncio
 import errno
 import sys
 import time
-from asyncio import events
+from asyncio.events import _get_running_loop, _set_running_loop
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
@@ -86,25 +86,29 @@ class VirtualScheduler:
 
     def advance(self, turns: int) -> None:
         """Advance the clock, running up to `turns` scheduled event loop iterations. Call this outside any task."""
-        outer, hooks = events._get_running_loop(), sys.get_asyncgen_hooks()
+        outer, hooks = _get_running_loop(), sys.get_asyncgen_hooks()
         deliveries, timers, running = self.deliveries, self.timers, None
         if len(timers) > 2 * self._purged_length:
             self._purge_cancelled()
         sys.set_asyncgen_hooks(self._adopt_generator, self._finalize_generator)
         try:
-            while turns and (timers or deliveries) and not self.is_stopped:
-                is_delivery_next = deliveries and (not timers or deliveries[0] < timers[0])
-                at_us, _, loop, callback = heappop(deliveries if is_delivery_next else timers)
-                if not callback.call:
-                    continue
+            while turns and not self.is_stopped:
+                if deliveries and (not timers or deliveries[0] < timers[0]):
+                    at_us, _, loop, callback = heappop(deliveries)
+                elif timers:
+                    at_us, _, loop, callback = heappop(timers)
+                    if not callback.call:
+                        continue
+                else:
+                    break
                 if loop is not running:
                     running = loop
-                    events._set_running_loop(loop)
+                    _set_running_loop(loop)
                 self.now_us, self.now_s = at_us, at_us / SECOND_US
                 loop.run_turn(callback)
                 turns -= 1
         finally:
-            events._set_running_loop(outer)
+            _set_running_loop(outer)
             sys.set_asyncgen_hooks(*hooks)
 
     def _adopt_generator(self, generator: AsyncGenerator[Any, Any]) -> None:
@@ -289,8 +293,8 @@ class VirtualLoop(asyncio.AbstractEventLoop):
                 budget -= 1
                 callback = ready.popleft()
                 try:
-                    if callback.call:
-                        callback.context.run(*callback.call)
+                    if call := callback.call:
+                        callback.context.run(*call)
                 except (Exception, asyncio.CancelledError) as error:
                     self.call_exception_handler({"message": "Exception in a callback", "exception": error})
             if self._is_closed:
