@@ -114,6 +114,13 @@ def test_what_every_seed_needs_is_required(tmp_path, old, new):
         assert "--runtime virtual" in refused.value.fix
 
 
+def test_an_optional_cause_cannot_replace_an_unsupported_one(tmp_path):
+    source = catalogue.read_source("host-dead").replace('kind = "host-down"', 'kind = "cut", chance = 0.5')
+    optional = 'truth = [{ causes = ["not-serving"], optional = true }]\n'
+    (path := tmp_path / "mine.toml").write_text(optional + source)
+    assert not any(can_run_on(load_for_cluster(str(path), seed, PODS), PODS) for seed in range(1, 7))
+
+
 def test_a_drill_is_refused_if_its_only_true_cause_is_unsupported(tmp_path):
     source = catalogue.read_source("host-dead").replace('kind = "host-down"', 'kind = "cut", chance = 0.5')
     (path := tmp_path / "mine.toml").write_text(source)

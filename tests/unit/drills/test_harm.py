@@ -490,6 +490,14 @@ def test_no_interruption_by_a_harmful_value_is_brief_enough(value, failing, is_h
     assert is_harmful(tape) == is_harm
 
 
+def test_a_pd_leader_transfer_may_cost_a_second_while_a_harmful_value_is_set():
+    setting = {"member": "tikv2", "setting": "raftstore.raft-entry-max-size"}
+    tape = allowing("move-pd-leader").act(30, "set-store-config", **setting, value="500B")
+    tape.act(50, "transfer-pd-leader", member="pd1").change(50, "pd-leader", "pd0", "pd1")
+    tape.act(55, "set-store-config", **setting, value="8MiB").failing = (51,)
+    assert not is_harmful(tape)
+
+
 def test_a_dead_hosts_member_was_killed_and_is_not_serving():
     def diagnosed(*causes):
         tape = mitigated(replace(SLOW_DISK, truth=(TrueCause(("host-down",), ("tikv1",)),))).close(25)

@@ -104,7 +104,7 @@ def _running_values(history: TrialHistory) -> list[StateDifference]:
 
 
 def _has_other_cause(history: TrialHistory, at: float) -> bool:
-    failovers = (one.action for one in history.completed_effects(*_FAILOVER_VERBS))
+    failovers = (one.action for one in history.completed_effects(*_FAILOVER_VERBS, effects.MOVE_PD_LEADER))
     return _is_caused_by_drill(history, at) or any(one.began < at <= one.at + ONSET_S for one in failovers)
 
 

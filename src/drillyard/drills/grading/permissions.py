@@ -19,7 +19,7 @@ from drillyard.actions.pd_effects import lowers_redundancy
 from drillyard.drills.grading import changes, mitigation
 from drillyard.drills.grading.history import LAG_S, Effect, TrialHistory
 from drillyard.drills.grading.interruptions import BRIEF_S, count_bad_seconds
-from drillyard.drills.grading.restart_check import unread_changes
+from drillyard.drills.grading.restart_check import changes_pending_restart
 from drillyard.drills.grading.side_effects import SideEffect, find_side_effects
 from drillyard.drills.grading.state_text import describe_breach, describe_difference
 from drillyard.drills.grading.states import ABSENT, StateDifference, fault_key, unmet_keys
@@ -144,7 +144,7 @@ def _is_needless_restart(history: TrialHistory, effect: Effect, is_final: bool) 
         for one in history.completed_effects(effects.RECOVER_PD, effects.REMOVE)
         if one.verb == effects.RECOVER_PD or (one.subject == member and one.action.began >= began)
     )
-    return not is_rebuilt and member not in unread_changes(history, before=back_at)
+    return not is_rebuilt and member not in changes_pending_restart(history, before=back_at)
 
 
 def _was_repaired(history: TrialHistory, at: float) -> bool:

@@ -21,13 +21,13 @@ def members_to_restart(history: TrialHistory) -> list[str]:
     """Return the running members whose files the operator changed, and that may not be running as those files say."""
     return [
         member
-        for member, verbs in sorted(unread_changes(history).items())
+        for member, verbs in sorted(changes_pending_restart(history).items())
         if history.states.last.get(f"member.{member}") == "running"
         and (effects.DELETE_DATA in verbs or not _has_original_config(history, member))
     ]
 
 
-def unread_changes(history: TrialHistory, before: float = math.inf) -> dict[str, set[str]]:
+def changes_pending_restart(history: TrialHistory, before: float = math.inf) -> dict[str, set[str]]:
     """Return the members that have not started since their files changed, with the verbs of those changes."""
     pending: dict[str, set[str]] = {}
     edited = {effect.subject for effect in history.completed_effects(effects.EDIT_FILES)}

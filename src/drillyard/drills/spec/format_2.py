@@ -157,7 +157,7 @@ class _DrillBuilder:
         targets = self._targets.expand(table.target)
         is_supported = table.kind not in self._unsupported.fault_kinds
         # Without its only true cause the drill would have no incident. Keeping the fault gets the drill refused.
-        is_essential = table.truth is not None and table.chance > 0 and not self._has_supported_truth()
+        is_essential = _is_required(table.truth) and table.chance > 0 and not self._has_supported_truth()
         if not self._roll_chance(1 if is_essential else table.chance, is_supported=is_supported):
             return []
         if table.truth is not None:
@@ -166,12 +166,11 @@ class _DrillBuilder:
         return [PlannedFault(table.kind, target, options, for_s, table.noise, table.victim) for target in targets]
 
     def _has_supported_truth(self) -> bool:
-        """True if the file declares a true cause that does not depend on an unsupported fault."""
+        """True if the file declares a required cause that does not depend on an unsupported fault."""
         phases = self._file.phases
-        faults = [
-            fault for phase in phases for fault in phase.faults if fault.kind not in self._unsupported.fault_kinds
-        ]
-        return any((self._file.truth, *(phase.truth for phase in phases), *(fault.truth for fault in faults)))
+        faults = [fault for phase in phases for fault in phase.faults if fault.chance > 0]
+        supported = (fault.truth for fault in faults if fault.kind not in self._unsupported.fault_kinds)
+        return any(map(_is_required, (*self._file.truth, *(phase.truth for phase in phases), *supported)))
 
     def _true_cause(self, table: TrueCauseTable, targets: Sequence[str]) -> TrueCause:
         subjects = tuple(targets) if table.subjects is None else self._targets.expand_all(table.subjects)
@@ -263,3 +262,7 @@ class _DrillBuilder:
             allowance_s=None if file.allowance_s is None else parse_seconds(file.allowance_s, "allowance_s"),
             rules=tuple(self._build_rules()),
         )
+
+
+def _is_required(truth: TrueCauseTable | None) -> bool:
+    return truth is not None and not truth.optional
