@@ -7,6 +7,8 @@ while the others still have a quorum. A member that goes down again soon after a
 
 from __future__ import annotations
 
+import math
+
 from drillyard.health.checks import CheckStatus, HealthCheck, Readiness
 from drillyard.health.replicas import failed_writes
 from drillyard.model.member import DeployedMember, EndedBy
@@ -15,7 +17,7 @@ from drillyard.model.topology import Role, quorum
 
 RESTART_S = 120.0  # time for a member to come back, and again for its replicas to catch up
 UNANNOUNCED_PD_RESTART_S = 30.0
-PD_LEADER_HANDOVER_S = 5.0  # how long timestamps may pause when a rolling restart reaches the PD leader
+PD_LEADER_HANDOVER_S = 5.0  # how long timestamps may pause while a PD member is restarting or has just restarted
 REPEATED_OUTAGE_S = 600.0  # a second outage within this time is not excused
 
 
@@ -65,9 +67,26 @@ def find_pds_in_transition(seen: Observation, readiness: Readiness, failing_for_
     return tuple(pd.name for pd in seen.started.members_with_role(Role.PD))
 
 
+class PdTransitionAllowance:
+    """Limits how long `find_pds_in_transition` is believed, so that a member that keeps failing is reported.
+
+    Transitions less than `REPEATED_OUTAGE_S` apart form a series, which may last as long as a rolling restart.
+    """
+
+    def __init__(self) -> None:
+        self._first_at = self._last_at = -math.inf
+
+    def excuses(self, now: float, pd_count: int) -> bool:
+        """Record that a PD member is in transition, and return True if a restart can still account for it."""
+        if now - self._last_at > REPEATED_OUTAGE_S:
+            self._first_at = now
+        self._last_at = now
+        return now - self._first_at < pd_count * RESTART_S
+
+
 def _is_restarting(seen: Observation, member: DeployedMember, process: DeployedMember) -> bool:
     since_exit_s = seen.at - process.ended_at
-    began_at = process.began_at or process.earlier_outage_at  # an attached PD member's start time is unknown
+    began_at = process.began_at or process.recovered_at  # an attached PD member's start time is unknown
     is_recent = 0 <= seen.at - began_at < RESTART_S if process.running else since_exit_s < RESTART_S
     if process.paused or not is_recent:
         return False
@@ -85,4 +104,4 @@ def _is_restarting(seen: Observation, member: DeployedMember, process: DeployedM
 
 
 def _has_failed_again(process: DeployedMember) -> bool:
-    return bool(process.earlier_outage_at) and process.ended_at - process.earlier_outage_at < REPEATED_OUTAGE_S
+    return bool(process.recovered_at) and process.ended_at - process.recovered_at < REPEATED_OUTAGE_S

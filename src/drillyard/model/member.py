@@ -143,7 +143,7 @@ class DeployedMember:
     pending: str = ""  # why the runtime is still starting the member; `running` is already True at this stage
     is_in_crash_loop: bool = False  # the member is down, and the runtime is backing off before restarting it
     unreachable: tuple[str, ...] = ()  # addresses that this machine cannot reach, although PD reports the member alive
-    earlier_outage_at: float = 0.0  # when an attached member's last finished outage began, or 0 if none was seen
+    recovered_at: float = 0.0  # when an attached member was last seen to come back, or 0 if it never was
 
     @property
     def address(self) -> str:

@@ -17,7 +17,7 @@ from drillyard.errors import DrillyardError
 from drillyard.health.facts import WaitTiming
 from drillyard.health.incidents import IncidentChange, IncidentEvent
 from drillyard.health.report import ClusterStatus, Problem, ReportOutcome, agreed_pd_leader
-from drillyard.health.restarts import find_pds_in_transition, find_restarts_behind_failure
+from drillyard.health.restarts import PdTransitionAllowance, find_pds_in_transition, find_restarts_behind_failure
 from drillyard.model.topology import Role
 from drillyard.operations.explain_failure import explain
 from drillyard.operations.findings import collect_findings
@@ -69,6 +69,7 @@ class FindingsPoller:
         self._cluster = cluster.without_progress()
         self._schedule = SurveySchedule()
         self._latest = FindingsUpdate()
+        self._pd_transitions = PdTransitionAllowance()
 
     async def changes(self, watcher: Watcher) -> AsyncGenerator[IncidentEvent | Health | FindingsUpdate]:
         """Yield the watcher's changes, and an update after each survey. Close the generator to stop surveying."""
@@ -110,9 +111,10 @@ class FindingsPoller:
             return FindingsUpdate(self._cluster.clock.now())
         problem = await explain_current_state(self._cluster, status)
         if problem is not None and status.deployment.is_attached:
-            failing_for_s = self._schedule.unchanged_for_s(self._cluster.clock.monotonic())
-            pds = find_pds_in_transition(status.observation, status.readiness, failing_for_s)
-            problem = replace(problem, restarting=problem.restarting or pds)
+            now = self._cluster.clock.monotonic()
+            pds = find_pds_in_transition(status.observation, status.readiness, self._schedule.unchanged_for_s(now))
+            if pds and self._pd_transitions.excuses(now, len(pds)):
+                problem = replace(problem, restarting=problem.restarting or pds)
         findings = await collect_findings(self._cluster, problem)
         has_pd_leader = bool(agreed_pd_leader(status.observation))
         return track_findings(

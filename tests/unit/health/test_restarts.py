@@ -11,6 +11,7 @@ from drillyard.health.restarts import (
     REPEATED_OUTAGE_S,
     RESTART_S,
     UNANNOUNCED_PD_RESTART_S,
+    PdTransitionAllowance,
     find_pds_in_transition,
     find_restarting_members,
 )
@@ -25,9 +26,9 @@ def exited(name, by, **more):
 
 
 def again(name, after_s):
-    """An attached member goes down this long after its previous outage began."""
+    """An attached member goes down this long after its previous outage ended."""
     process = make_process(running=False, ended_at=NOW, by=EndedBy.UNREACHED, is_attached=True)
-    return with_response(Probe.PROCESS, replace(process, earlier_outage_at=NOW - after_s), name)
+    return with_response(Probe.PROCESS, replace(process, recovered_at=NOW - after_s), name)
 
 
 EVICTED = with_response(Probe.STORES, replace(stores_seen(), evicted=(2,)))
@@ -79,7 +80,7 @@ def test_timestamps_may_pause_briefly_while_pd_members_are_being_restarted(resta
 
 @pytest.mark.parametrize(("ago_s", "expected"), [(10, {"pd1"}), (RESTART_S + 1, set())])
 def test_an_attached_pd_member_has_time_to_rejoin_after_its_outage(ago_s, expected):
-    back = replace(make_process(is_attached=True), started_at=None, earlier_outage_at=NOW - ago_s)
+    back = replace(make_process(is_attached=True), started_at=None, recovered_at=NOW - ago_s)
     seen = with_response(Probe.PROCESS, back, "pd1")(healthy_observation())
     assert find_restarting_members(replace(seen, at=NOW)) == expected
 
@@ -101,3 +102,10 @@ def test_a_pd_member_that_fails_requests_is_excused_briefly_while_clients_are_se
         healthy, readings=tuple(replace(one, **failure) if one in broken else one for one in healthy.readings)
     )
     assert bool(find_pds_in_transition(seen, evaluate_health(seen), for_s)) == is_excused
+
+
+def test_a_pd_member_that_keeps_failing_is_not_excused_until_it_has_been_stable():
+    allowance = PdTransitionAllowance()
+    excused_at = [at for at in range(0, 1000, 20) if allowance.excuses(at, 3)]
+    assert excused_at == list(range(0, int(3 * RESTART_S), 20))
+    assert allowance.excuses(1000 + REPEATED_OUTAGE_S, 3)

@@ -53,9 +53,9 @@ def test_only_members_that_are_alive_are_unreachable(
     assert found.unreachable == expected
 
 
-def test_a_member_remembers_when_its_last_outage_began(plan):
+def test_a_member_remembers_when_it_last_recovered(plan):
     member, seen = None, []
     for now, why in enumerate(("", "refused", "refused", "", "", "refused", ""), 100):
         member = build_member(plan.members[1], None, why, now, (), member)
-        seen.append((member.ended_at, member.earlier_outage_at))
-    assert seen == [(0, 0), (101, 0), (101, 0), (0, 101), (0, 101), (105, 101), (0, 105)]
+        seen.append((member.ended_at, member.recovered_at))
+    assert seen == [(0, 0), (101, 0), (101, 0), (0, 103), (0, 103), (105, 103), (0, 106)]

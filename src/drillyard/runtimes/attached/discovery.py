@@ -125,9 +125,9 @@ def build_member(
     before: DeployedMember | None,
 ) -> DeployedMember:
     """Return a member's state. `why` says why it is down, if it is, and `before` is its state at the previous check."""
-    down_since, earlier_outage_at = (before.ended_at, before.earlier_outage_at) if before else (0.0, 0.0)
+    down_since, recovered_at = (before.ended_at, before.recovered_at) if before else (0.0, 0.0)
     if down_since and not why:
-        earlier_outage_at = down_since
+        recovered_at = now
     return DeployedMember(
         name=known.name,
         role=known.role,
@@ -138,5 +138,5 @@ def build_member(
         addresses=known.addresses,
         is_attached=True,
         unreachable=unreachable,
-        earlier_outage_at=earlier_outage_at,
+        recovered_at=recovered_at,
     )
