@@ -41,8 +41,9 @@ allowance for a member that goes down a second time within ten minutes.
 ## What Drillyard reads
 
 Drillyard reads PD's API, and every member's metrics and settings. Each store also forwards an empty request to
-one or two other stores, and some to the PD leader, which measures those links. A store without a fast link tests three
-more. On a cluster that Drillyard runs, it also reads logs, data directories and the results of its load generators.
+one or two other stores, and some to the PD leader, which measures those links. With more than 16 stores, a store whose
+only tested link is slow tests up to three more. On a cluster that Drillyard runs, it also reads logs, data directories
+and the results of its load generators.
 
 If a store has ever been slow or has rejected requests, its metrics are read again about {WINDOW_S:g} s later, and only
 the change counts. A PD member with signs of a slow disk is watched until its next fsync, for at most

@@ -210,7 +210,7 @@ class Problem:
     other_causes: tuple[Cause, ...] = ()  # of the exits that `cause` does not explain
     restarting: tuple[str, ...] = ()  # members whose orderly restart may account for the failure
     voter_counts: tuple[int, ...] = ()  # the numbers of voters that PD's placement rules require; empty if unknown
-    checked_at: float = 0.0  # when the failed health checks began, in Unix time; 0 if no checks ran
+    checked_at: float = 0.0  # when this round of health checks started, in Unix time; 0 if no checks ran
 
     def with_evidence(self, saved: SavedEvidence) -> Problem:
         return replace(self, evidence=saved.text, is_saved=saved.is_saved)

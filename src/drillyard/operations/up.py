@@ -66,7 +66,7 @@ async def up(cluster: ClusterAccess, request: UpRequest) -> Report:
         await _start(cluster, plan, entries)
     is_over = partial(_should_abort_start, since=began)
     report = await _wait(cluster, _WaitOptions(cluster.deployment, began, request.timeout_s, is_over, tuple(entries)))
-    return replace(report, was_already_up=deployment.is_up)
+    return replace(report, was_already_up=deployment.is_up and not any(one.is_held_back for one in deployment.members))
 
 
 async def verify(cluster: ClusterAccess, wait_s: float | None = None) -> Report:

@@ -207,19 +207,19 @@ def show_verdict(report: Report, findings: Sequence[ClusterFinding]) -> None:
     if report.trouble is None:
         show_ready(report, findings)
     else:
-        details = evidence_details(main) if main else _restart_details(report.trouble, report.deployment)
+        details = evidence_details(main) if main else _restart_details(report.trouble)
         show_problem(restate_problem(report.trouble, main, report.deployment), details)
 
 
-def _restart_details(problem: Problem, cluster_name: str) -> list[tuple[str, str]]:
+def _restart_details(problem: Problem) -> list[tuple[str, str]]:
     if not problem.restarting:
         return []
-    wait = f"`drillyard verify --wait{format_name_option(cluster_name)}`"
-    return [("note", f"this looks like an orderly restart of {', '.join(problem.restarting)}; first try {wait}")]
+    members = ", ".join(problem.restarting)
+    return [("note", f"this looks like an orderly restart of {members}; check again when it has finished")]
 
 
 def show_ready(report: Report, findings: Sequence[ClusterFinding] = ()) -> None:
-    """Print one line with the server versions and PD endpoints of a cluster that passes its health checks."""
+    """Print the server versions and PD endpoints of a cluster that passes its health checks."""
     where = ",".join(report.pd_endpoints)
     count = len(report.gates)
     was_waited = any(check.open_after_s is not None for check in report.gates)

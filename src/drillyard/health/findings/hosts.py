@@ -67,8 +67,7 @@ def data_lost(survey: Survey) -> Iterator[Match]:
         if store.host.other_data_dirs:
             continue
         others = [other for other in survey.stores if other is not store]
-        voters = min(survey.voter_counts, default=survey.settings.get("replication.max-replicas", 0))
-        if len(others) < 2 or voters < 3:
+        if len(others) < 2 or _fewest_voters(survey) < 3:
             fix = "the other stores may not hold a majority of the replicas, so ask the cluster's owner for a backup"
         elif down := [other.name for other in others if not other.is_active]:
             fix = f"bring back {list_briefly(down)} first, and only then replace {store.name}"
@@ -76,6 +75,12 @@ def data_lost(survey: Survey) -> Iterator[Match]:
             fix = f"`drillyard replace {store.name}{survey.option}`"
         measured = f"{store.name} started as a new store, and none of its directories contains its old data"
         yield Match((store.name,), measured, survey.pd_ctl("store"), fix)
+
+
+def _fewest_voters(survey: Survey) -> int:
+    """Return the fewest voters that a region may have. If the health checks did not add up the rules, guess low."""
+    rules = (one.get("count", 0) for one in survey.placement_rules if one.get("role") != "learner")
+    return int(min(survey.voter_counts or (survey.settings.get("replication.max-replicas", 0), *rules)))
 
 
 @rule(

@@ -117,7 +117,7 @@ class Survey:
     schedulers: Mapping[str, bool] | None = None  # name -> whether it is paused
     paused_checkers: tuple[str, ...] = ()
     placement_rules: tuple[Mapping[str, Any], ...] = ()  # those of the group `pd`
-    voter_counts: tuple[int, ...] = ()  # that the rules of all groups require; known only after a failed check
+    voter_counts: tuple[int, ...] = ()  # the voter counts that placement rules require; known after a failed check
     unread: tuple[str, ...] = ()  # cluster-wide facts that could not be read, such as "locks"
     short_regions: int = 0  # regions with a missing or down replica
     small_regions: int = 0
