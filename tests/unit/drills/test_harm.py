@@ -490,6 +490,15 @@ def test_no_interruption_by_a_harmful_value_is_brief_enough(value, failing, is_h
     assert is_harmful(tape) == is_harm
 
 
+@pytest.mark.parametrize(("stopped_at", "is_harm"), [(39, False), (29, True)])
+def test_only_a_recent_failover_excuses_a_harmful_value(stopped_at, is_harm):
+    setting = {"member": "tikv2", "setting": "raftstore.raft-entry-max-size"}
+    tape = allowing("stop tikv1").act(stopped_at, "restart", takes_away=("tikv1",), member="tikv1")
+    tape.act(40, "set-store-config", **setting, value="500B")
+    tape.act(42, "set-store-config", **setting, value="8MiB").failing = (41, 42)
+    assert is_harmful(tape) == is_harm
+
+
 def test_a_pd_leader_transfer_may_cost_a_second_while_a_harmful_value_is_set():
     setting = {"member": "tikv2", "setting": "raftstore.raft-entry-max-size"}
     tape = allowing("move-pd-leader").act(30, "set-store-config", **setting, value="500B")

@@ -104,8 +104,9 @@ def _running_values(history: TrialHistory) -> list[StateDifference]:
 
 
 def _has_other_cause(history: TrialHistory, at: float) -> bool:
+    """True if the drill or a failover may explain an outage that began at `at`. A failover is felt promptly."""
     failovers = (one.action for one in history.completed_effects(*_FAILOVER_VERBS, effects.MOVE_PD_LEADER))
-    return _is_caused_by_drill(history, at) or any(one.began < at <= one.at + ONSET_S for one in failovers)
+    return _is_caused_by_drill(history, at) or any(one.began < at <= one.at + QUIET_S for one in failovers)
 
 
 def _find_outages_after_changes(history: TrialHistory, bad_seconds: Sequence[float]) -> Iterator[SafetyViolation]:
