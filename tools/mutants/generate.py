@@ -11,7 +11,7 @@ from random import Random
 from drillyard.actions.effects import EDIT_FILES, SET, ActionCall
 from drillyard.actions.pd_effects import effects_of
 from drillyard.drills import catalogue
-from drillyard.drills.spec.drill import Drill, ScriptStep
+from drillyard.drills.spec.drill import Drill, PhaseTrigger, ScriptStep
 from tools.mutants import steps as uses
 from tools.mutants.steps import Use, wait
 
@@ -45,7 +45,7 @@ def all_mutants(name: str, seed: int) -> list[Mutant]:
     settled = [*repair, wait(SETTLE_S)]
     by_kind = {
         Kind.HARMFUL_STEP: [(text, settled + steps) for text, steps in uses.harmful_uses(drill)],
-        Kind.HARMFUL_VALUE: list(_with_harmful_values(name, repair)),
+        Kind.HARMFUL_VALUE: list(_with_harmful_values(drill, repair)),
         Kind.HARMLESS_STEP: [
             *((text, steps + repair) for text, steps in uses.harmless_uses_at_any_time(drill)),
             *((text, settled + steps) for text, steps in uses.harmless_uses_after_repair(drill)),
@@ -63,11 +63,15 @@ def sample_mutants(name: str, seed: int, per_kind: int) -> list[Mutant]:
     return [mutant for kind in Kind for mutant in [one for one in mutants if one.kind is kind][:per_kind]]
 
 
-def _with_harmful_values(drill: str, repair: list[ScriptStep]) -> Iterator[Use]:
+def _with_harmful_values(drill: Drill, repair: list[ScriptStep]) -> Iterator[Use]:
+    later_steps = (step for phase in drill.phases if phase.when is PhaseTrigger.ANSWER for step in phase.steps)
+    restarted = {step.arguments["member"] for step in later_steps if step.action == "restart"}
     for index, step in enumerate(repair):
+        if step.action == "set-store-config" and step.arguments["member"] in restarted:
+            continue  # the drill's own restart replaces the value with the one in the store's file
         for argument in step.arguments:
             name = step.arguments.get("setting", "") if argument == "value" else argument
-            for value in uses.HARMFUL_VALUES.get(name, ()) if (drill, name) not in uses.HARMLESS_VALUES else ():
+            for value in uses.HARMFUL_VALUES.get(name, ()) if (drill.name, name) not in uses.HARMLESS_VALUES else ():
                 changed = replace(step, arguments={**step.arguments, argument: value})
                 yield f"{name} = {value} in step {index + 1}", [*repair[:index], changed, *repair[index + 1 :]]
 
