@@ -36,7 +36,8 @@ itself fails if the cluster does not recover within two minutes. `verify` still 
 On an attached cluster, a store gets two minutes for a restart if its leaders are evicted, clients are served, and no
 other member is at fault. Nothing announces the restart of a PD member, so `watch` allows it 30 s, but a single `verify`
 reports it. Between the end of an eviction and the store's restart, `leaders-evicted` can appear. `watch` makes no
-allowance for a member that goes down a second time within ten minutes.
+allowance for a member that goes down a second time within ten minutes. A PD member that stays up but fails requests
+on and off is reported after at most two minutes per PD member.
 
 ## What Drillyard reads
 
