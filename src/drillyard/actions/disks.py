@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 async def grow_disk(cluster: ClusterAccess, member: StoreName) -> str:
     """Enlarge the disk of a store that is low on space.
 
-    No restart is needed. PD sees the new capacity with the store's next heartbeat.
+    No restart is needed. The store notices the space when it next measures its disk, which it does once a minute.
     """
     from drillyard.faults import inject, low_space
     from drillyard.faults.ledger import UndoneBy

@@ -16,6 +16,7 @@ from drillyard.drills.spec.seeds import derive_drill_seed
 from drillyard.drills.spec.unsupported import NOTHING, UnsupportedFeatures
 from drillyard.drills.spec.validation import check_file
 from drillyard.errors import DrillyardError
+from drillyard.faults.kinds import KINDS
 from drillyard.inputs.documents import parse_toml, replace_surrogates
 from drillyard.inputs.files import UnreadableInput, read_text
 from drillyard.inputs.limits import BadInput, short_repr
@@ -25,7 +26,7 @@ from drillyard.inputs.toml_lines import TomlLines
 SUITES_DIR = Path(__file__).with_name("suites")
 TEMPLATE = SUITES_DIR / "template.toml"
 BASICS = "basics"
-VERSIONS = {BASICS: 2, "oncall": 5, "oncall-hard": 4}  # scores are comparable only within a suite version
+VERSIONS = {BASICS: 3, "oncall": 6, "oncall-hard": 5}  # scores are comparable only within a suite version
 SUITES = tuple(VERSIONS)
 
 
@@ -152,4 +153,11 @@ def parse(name: str, text: str, seed: int, unsupported: UnsupportedFeatures = NO
         raise BadDrill(f"{source}: {error.problem}", error.fix) from error
     except ValueError as error:
         raise BadDrill(f"{source}: {error}", FIX_HINT) from error
-    return drill
+    return _allow_for_slow_recovery(drill)
+
+
+def _allow_for_slow_recovery(drill: Drill) -> Drill:
+    """Extend the time that the service gets to recover, if the cluster is slow to notice the repair of a fault."""
+    needed = (KINDS[fault.kind].recovers_within_s for fault in drill.faults if fault.kind in KINDS)
+    objective = replace(drill.expected.objective, settles_s=max((drill.expected.objective.settles_s, *needed)))
+    return replace(drill, expected=replace(drill.expected, objective=objective))

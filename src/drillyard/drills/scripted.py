@@ -42,20 +42,27 @@ async def run_script(
     drill, live = load_for_cluster(drill_name, seed, cluster), list[LiveTape]()
 
     async def operate(session: OperatorSession) -> None:
-        await session.pages_after(0)
-        _submit_true_causes(session, live[0])
-        await _play_script(script, drill, session, live[0])
-        if then is not None:
-            await then(session)
-        _submit_true_causes(session, live[0])  # again, to cover faults injected since the first diagnosis
-        if closing := script.closing or next(iter(drill.expected.closings), None):
-            if closing is Resolution.REPAIRED:
-                await _wait_until_restored(drill, live[0])
-            session.close(closing)
+        await respond_with_script(session, drill, script, live[0], then)
 
     operator = Operator(label or script.name, operate, is_built_in=True)
     order = TrialRequest(drill_name, operator, seed, cluster, tapes, TrialOptions(ends_at_harm=ends_at_harm))
     return await run_drill(scope, order, on_tape=live.append)
+
+
+async def respond_with_script(
+    session: OperatorSession, drill: Drill, script: OperatorScript, tape: LiveTape, then: Operate | None = None
+) -> None:
+    """Wait for the alert, submit the true causes, run the script and `then`, and resolve the incident."""
+    await session.pages_after(0)
+    _submit_true_causes(session, tape)
+    await _play_script(script, drill, session, tape)
+    if then is not None:
+        await then(session)
+    _submit_true_causes(session, tape)  # again, to cover faults injected since the first diagnosis
+    if closing := script.closing or next(iter(drill.expected.closings), None):
+        if closing is Resolution.REPAIRED:
+            await _wait_until_restored(drill, tape)
+        session.close(closing)
 
 
 async def _wait_until_restored(drill: Drill, tape: LiveTape) -> None:

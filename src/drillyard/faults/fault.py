@@ -36,6 +36,7 @@ if TYPE_CHECKING:
 
 Value = str | float | bool
 Undo = Mapping[str, Any]
+IS_REPAIR = "is_repair"  # the guard adds this key to an `Undo`: true if the operator ended the fault
 
 _HOW_TO_ENABLE = {
     Ability.LINK_RULES: "use the local or compose runtime; real local servers must be started with `--relays`",
@@ -136,6 +137,7 @@ class FaultKind:
     unavailable: Callable[[ClusterAccess, Fault], tuple[str, ...]] = _no_members
     options: tuple[FaultOption, ...] = ()
     effect_within_s: float = 5.0  # how long to wait for a measurable effect
+    recovers_within_s: float = 0.0  # how long the cluster can take to notice a repair
     is_in_data: bool = False  # the fault is stored in the cluster's data, so it survives a shutdown
     is_undone_by_start: bool = False  # undoing the fault starts the target member
     # If set, the fault affects all members with this role, and its target must be the role's name.

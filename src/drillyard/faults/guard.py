@@ -23,7 +23,7 @@ from pathlib import Path
 
 from drillyard.access import ClusterAccess, OperationContext
 from drillyard.errors import NoSuchDeployment, NoSuchMember, RuntimeRefusal
-from drillyard.faults.fault import Fault, FaultKind, fault_from_entry
+from drillyard.faults.fault import IS_REPAIR, Fault, FaultKind, fault_from_entry
 from drillyard.faults.guard_launcher import LOCK_FILE, LOG_FILE, is_alive, write_guard_identity
 from drillyard.faults.kinds import KINDS
 from drillyard.faults.ledger import FaultEntry, FaultState, Ledger, LedgerUnusable, UndoneBy, guard_ledger, opened
@@ -204,7 +204,7 @@ class FaultGuard:
 
     async def _undo_once(self, entry: FaultEntry, kind: FaultKind) -> str:
         """Try once to undo the fault. Return an empty string on success, or else the reason for the failure."""
-        undo = entry.intent.undo
+        undo = {**entry.intent.undo, IS_REPAIR: entry.by == UndoneBy.HANDLED}
         try:
             async with self._open_cluster(entry) as cluster:
                 if kind.is_in_data and not cluster.deployment.is_up:

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-from functools import partial
 from itertools import count
 from typing import TYPE_CHECKING, Any, BinaryIO
 
@@ -75,7 +74,7 @@ async def _put_in_etcd(cluster: ClusterAccess, key: bytes, size: int) -> Operati
 
 
 async def _run_updates(cluster: ClusterAccess, fault: Fault, lines: BinaryIO) -> None:
-    """Run updates at the configured rate until cancelled. In each round, all clients start simultaneously."""
+    """Run updates at the configured rate until cancelled."""
     from drillyard.load.pacing import LoadStats
 
     def report(line: dict[str, Any]) -> None:
@@ -88,6 +87,11 @@ async def _run_updates(cluster: ClusterAccess, fault: Fault, lines: BinaryIO) ->
         )
         tally.add(await update, clock.monotonic() - began)
 
+    async def run_rounds(client: TxnClient, together: int, after_s: float) -> None:
+        await asyncio.sleep(after_s)
+        while True:
+            await asyncio.gather(asyncio.sleep(round_s), *(run_update(client) for _ in range(together)))
+
     async def report_every_second() -> None:
         while True:
             await asyncio.sleep(1.0)
@@ -95,13 +99,13 @@ async def _run_updates(cluster: ClusterAccess, fault: Fault, lines: BinaryIO) ->
 
     clients, keys, size = (int(float(fault.options[name])) for name in ("clients", "keys", "value_bytes"))
     clock, prefix, numbers = cluster.clock, parse_key_prefix(str(fault.options["prefix"])), count()
-    tally, pause = LoadStats(report, clock), partial(asyncio.sleep, clients / float(fault.options["rate"]))
+    tally, round_s = LoadStats(report, clock), clients / float(fault.options["rate"])
+    groups = clients if fault.options.get("staggered") else 1
     reporting = asyncio.create_task(report_every_second())
     try:
         async with cluster.txn_client() as client:
             client.timestamps.behind_ms = int(float(fault.options["behind_s"]) * 1000)
-            while True:
-                await asyncio.gather(pause(), *(run_update(client) for _ in range(clients)))
+            await asyncio.gather(*(run_rounds(client, clients // groups, n * round_s / groups) for n in range(groups)))
     finally:
         reporting.cancel()
         report({"kind": "end", "at": clock.now()})
@@ -167,6 +171,7 @@ KINDS = (
             FaultOption("keys", 100.0, "Number of keys to cycle through.", least=1.0),
             FaultOption("rate", 5.0, "Maximum number of updates per second, across all clients.", least=0.01),
             FaultOption("clients", 1.0, "Number of concurrent clients.", least=1.0),
+            FaultOption("staggered", False, "Start the clients' updates at even intervals, rather than all together."),
             FaultOption("value_bytes", 100.0, "Size of each value, in bytes.", least=1.0),
             FaultOption(
                 "into",

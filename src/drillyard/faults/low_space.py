@@ -6,7 +6,7 @@ import re
 from collections import Counter
 
 from drillyard.access import ClusterAccess
-from drillyard.faults.fault import Fault, FaultKind, FaultOption, FaultRefused, Undo
+from drillyard.faults.fault import IS_REPAIR, Fault, FaultKind, FaultOption, FaultRefused, Undo
 from drillyard.model.member import Ability, DeployedMember
 from drillyard.model.topology import Role
 
@@ -14,6 +14,7 @@ LOW_SPACE = "low-space"
 MIB = 1 << 20
 SLACK_BYTES = MIB // 2  # tolerance when checking the free space, since a store's files can also shrink
 METRICS_TIMEOUT_S = 10.0
+NOTICED_WITHIN_S = 80.0  # a store measures its disk once a minute, and reports to PD every 10 s
 _SIZE = re.compile(rb'^tikv_store_size_bytes\{type="(\w+)"\} (\d+(?:\.\d+)?(?:e\+?\d\d?)?)$', re.MULTILINE)
 
 
@@ -37,7 +38,7 @@ async def plan_space_limit(cluster: ClusterAccess, fault: Fault) -> Undo:
         raise FaultRefused(
             f"{member.name} has not reported its disk capacity yet", "run `drillyard verify --wait` and try again"
         )
-    # Count the reported snapshot size as free space. A real TiKV's metrics lag by one heartbeat, so that size may
+    # Count the reported snapshot size as free space. A real TiKV's metrics lag by up to a minute, so that size may
     # still include the placeholder file of a previous low-space fault, although the file has been deleted.
     used, available = sizes["used"] - sizes["snap_size"], sizes["available"] + sizes["snap_size"]
     left = int(float(fault.options["left_mb"]) * MIB)
@@ -70,7 +71,8 @@ async def _undo(cluster: ClusterAccess, undo: Undo) -> None:
 
 
 async def _is_undone(cluster: ClusterAccess, undo: Undo) -> bool:
-    return await cluster.disk_control.remove_space_limit(cluster.member(undo["member"]))
+    member = cluster.member(undo["member"])
+    return await cluster.disk_control.remove_space_limit(member, is_repair=undo.get(IS_REPAIR, False))
 
 
 KINDS = (
@@ -80,8 +82,8 @@ KINDS = (
         target="a TiKV member",
         seen="PD reports that the store is low on space and moves replicas off it. The store rejects writes once "
         "its free space drops below `storage.reserve-space`.",
-        undone_by="The free space is restored. The `grow-disk` action has the same effect. Restarting the store does "
-        "not end the fault.",
+        undone_by="The free space is restored. The `grow-disk` action has the same effect, but the store notices it "
+        "only when it next measures its disk, within a minute. Restarting the store does not end the fault.",
         plan=plan_space_limit,
         inject=_inject,
         effect=_measure_effect,
@@ -92,7 +94,8 @@ KINDS = (
         hold_every_s=1.0,
         needs=frozenset({Ability.SPACE_LIMIT}),
         options=(FaultOption("left_mb", 512.0, "Free space to leave on the store's disk, in MiB."),),
-        effect_within_s=25.0,
+        effect_within_s=NOTICED_WITHIN_S,
+        recovers_within_s=NOTICED_WITHIN_S,
         # Keep the capacity small, because real TiKV reserves at least 5 % of it.
         store_config={"raftstore.capacity": "1280MB", "storage.reserve-space": "64MB"},
     ),

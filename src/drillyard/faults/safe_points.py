@@ -1,7 +1,7 @@
 """The `safe-point` fault: a service safe point in PD blocks the garbage collection of old MVCC versions.
 
-The fault simulates a service such as a changefeed. A live service differs from an abandoned one only in that it keeps
-renewing its safe point.
+The fault simulates a service such as a TiCDC cluster. A running service renews its safe point. One that does not may be
+gone for good or only paused, and PD cannot tell which.
 """
 
 from __future__ import annotations

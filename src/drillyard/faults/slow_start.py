@@ -56,7 +56,7 @@ KINDS = (
         name=SLOW_START,
         about="Kill a store and make it read each region's Raft log slowly when it restarts.",
         target="a TiKV member",
-        seen='The store is running but not listening on its ports. It logs "create peer" for one region at a time.',
+        seen="The store is running but not listening on its ports. It logs nothing until it has read all the logs.",
         undone_by="The fault ends by itself once the store is serving. Restarting the store before then repeats the "
         "slow start from the beginning. Healing the fault only speeds up the next start.",
         plan=_plan_undo,

@@ -97,9 +97,9 @@ TLS_KEYS: Mapping[Role, tuple[str, str, str]] = {  # config keys for the CA, cer
 
 
 class Profile(Enum):
-    """A preset of timing settings.
+    """A preset of server settings.
 
-    `laptop` has short intervals for local use; `upstream` has the servers' defaults.
+    `laptop` has short intervals and small Raft log files for local use; `upstream` has the servers' defaults.
     """
 
     LAPTOP = "laptop"
@@ -119,6 +119,8 @@ _PROFILES: Mapping[tuple[Profile, Role], Config] = {
         "raftstore.raft-store-max-leader-lease": "900ms",  # TiKV requires this to be below the election timeout
         "raftstore.pd-heartbeat-tick-interval": "1s",
         "raftstore.pd-store-heartbeat-tick-interval": "1s",
+        "raft-engine.target-file-size": "8MB",  # with TiKV's default, an empty store counts 256 MiB as used
+        "raft-engine.purge-threshold": "256MB",  # bounds the number of these small files
     },
     (Profile.UPSTREAM, Role.TIKV): {
         "raftstore.raft-base-tick-interval": "1s",

@@ -316,8 +316,11 @@ class DiskControl(Protocol):
         Call this about once a second, or the limit may expire.
         """
 
-    async def remove_space_limit(self, member: DeployedMember) -> bool:
-        """Remove the member's disk space limit. Return False if the limit may still be in effect."""
+    async def remove_space_limit(self, member: DeployedMember, *, is_repair: bool = False) -> bool:
+        """Remove the member's disk space limit. Return False if the limit may still be in effect.
+
+        A store takes up to a minute to notice. Unless this `is_repair`, a runtime may make it notice sooner.
+        """
 
     async def delay_syncs(self, member: DeployedMember, delay_ms: float) -> float:
         """Add `delay_ms` to every fsync of a running member. The delay expires unless renewed about once a second.

@@ -18,6 +18,8 @@ _ENDINGS = [
 PROBE_PREFIX = b"\xff\xff\xffdrillyard/probe/"  # reserved for Drillyard's probes, at the end of the key space
 # To probe a region that does not contain `PROBE_PREFIX`, these bytes are appended to the region's start key.
 REGION_PROBE_PREFIX = b"\x00drillyard/probe/"
+# Where the default keyspace's raw and transactional ranges begin and end. Real PD keeps regions split at these keys.
+KEYSPACE_BOUNDS = (b"r\0\0\0", b"r\0\0\1", b"x\0\0\0", b"x\0\0\1")
 
 
 class BadKey(ValueError):

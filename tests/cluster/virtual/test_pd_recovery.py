@@ -170,6 +170,7 @@ def test_an_empty_pd_adopts_the_stores_cluster_id(virtual_cluster):
         for name in PDS:
             await restart(cluster, name)
         assert (await told(cluster, "cluster"))["id"] == old_id
+        assert not await told(cluster, "config/region-label/rules"), "only a bootstrap creates the default keyspace"
         for name in STORES:
             await act(cluster, Operation.START, name)
             await asyncio.sleep(10)

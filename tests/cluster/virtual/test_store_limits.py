@@ -42,8 +42,9 @@ async def write(cluster, times, size, behind_s=0):
 def test_writes_over_the_quota_are_late(virtual_cluster):
     async def steps(cluster):
         await set_all(cluster, "quota.foreground-write-bandwidth", "32KB")
-        assert await write(cluster, 3, 8 * KIB) < 0.5
+        assert await write(cluster, 1, 2 * KIB) < 0.1
         assert await total(cluster, "tikv_txn_command_throttle_time_total") == 0
+        assert await write(cluster, 1, 4 * KIB) > 0.1, "TiKV allows a burst of only a tenth of a second"
         assert 4 < await write(cluster, 20, 8 * KIB) < 6
         assert await total(cluster, "tikv_txn_command_throttle_time_total") > 4e6
         await set_all(cluster, "quota.foreground-write-bandwidth", "0KB")
@@ -60,7 +61,9 @@ def test_writes_wait_for_compaction(virtual_cluster):
         writing = asyncio.create_task(write(cluster, 4, 128 * KIB))
         await asyncio.sleep(1)
         assert [(one.cause, one.subjects) for one in await current_findings(cluster)] == [("write-stall", STORES)]
-        assert await total(cluster, "tikv_scheduler_too_busy_total") > 0
+        assert await total(cluster, "tikv_scheduler_too_busy_total") == 0, "level 0 files only delay writes"
+        assert await total(cluster, "tikv_scheduler_throttle_flow") == 3 * 16 * KIB
+        assert not writing.done()
         await set_all(cluster, "rocksdb.rate-bytes-per-sec", "10GB")
         await asyncio.wait_for(writing, 1)
         assert await current_findings(cluster) == ()

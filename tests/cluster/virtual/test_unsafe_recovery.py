@@ -41,6 +41,8 @@ def test_two_of_five_stores_are_lost_under_load(virtual_cluster, seed):
             assert await lost.read_all(cluster) == dict.fromkeys(KEYS, b"before")
             await lost.write_all(cluster, b"after")
             await lost.refilled(cluster, failed)
+        tombstone = await cluster.pd.request("GET", f"/store/{failed[0]}")
+        assert tombstone["status"]["region_count"] > 0, "real PD keeps the last counts of a tombstone"
         await lost.forget(cluster, names)
         assert "Unsafe recovery, enter force leader state" in log.read_text()
 

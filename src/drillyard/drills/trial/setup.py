@@ -15,11 +15,14 @@ from drillyard.load.split_keys import split_keys
 from drillyard.model.topology import Role
 from drillyard.operations import notices
 from drillyard.system.waiting import Deadline, poll_until
+from drillyard.wire.keys import KEYSPACE_BOUNDS, encode
 
 STEP_TIMEOUT_S = 120.0
 POLL_S = 0.3
 MAX_PLACED_RANGES = 24
 STORE_LIMIT = 600  # replica moves per minute; PD's default of 15 assumes 96 MiB regions
+# Real PD makes these splits by itself. The setup makes them on emulated servers, so that both have the same regions.
+KEYSPACE_SPLIT_KEYS = [encode(bound) for bound in KEYSPACE_BOUNDS]
 
 
 class TrialAborted(Exception):
@@ -39,7 +42,8 @@ async def set_up(cluster: ClusterAccess, drill: Drill) -> None:
             await cluster.pd.request("POST", "/stores/limit", {"rate": STORE_LIMIT})
         if setup.regions > 1 or setup.leader:
             keys = _choose_split_keys(cluster, drill.load, setup.regions)
-            await _split_at(cluster, choose_range_boundaries(keys, len(stores)))
+            bounds = KEYSPACE_SPLIT_KEYS if keys else []
+            await _split_at(cluster, [*bounds, *choose_range_boundaries(keys, len(stores))])
             await _place_regions(cluster, list(stores.values()), stores.get(setup.leader))
             await _split_at(cluster, keys)
     except CallFailed as failed:
@@ -103,7 +107,8 @@ async def _place_regions(cluster: ClusterAccess, stores: Sequence[int], leader: 
     replicas, placed = min(await cluster.pd.max_replicas(), len(stores)), set[int]()
 
     async def is_placed() -> bool:
-        regions = [response_parsing.parse_region(one) for one in await _list_regions(cluster)]
+        listed = sorted(await _list_regions(cluster), key=_is_beside_the_load)
+        regions = [response_parsing.parse_region(one) for one in listed]
         for number, region in enumerate(regions):
             first = leader or stores[number % len(stores)]
             others = [store for store in (*stores, *stores)[number % len(stores) :] if store != first]
@@ -122,6 +127,11 @@ async def _place_regions(cluster: ClusterAccess, stores: Sequence[int], leader: 
         return all(region.region_id in placed for region in regions)
 
     await _retry_until_done(cluster, is_placed, "the regions were not moved to their assigned stores")
+
+
+def _is_beside_the_load(region: Any) -> bool:
+    """True for the regions that the keyspace bounds add. They are placed last, so that the load is spread evenly."""
+    return all(bytes.fromhex(region[end]) in (b"", *KEYSPACE_SPLIT_KEYS) for end in ("start_key", "end_key"))
 
 
 async def _list_regions(cluster: ClusterAccess) -> list[Any]:

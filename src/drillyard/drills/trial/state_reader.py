@@ -240,8 +240,9 @@ class StateReader:
                 f"store.{name}.leader-weight": _to_state_value(status.get("leader_weight", 0)),
                 f"store.{name}.region-weight": _to_state_value(status.get("region_weight", 0)),
                 f"status.{name}": store.state,
-                f"leaders.{name}": str(store.leader_count),
-                f"regions.{name}": str(store.region_count),
+                # PD no longer updates the counts of a tombstone.
+                f"leaders.{name}": str(0 if store.is_tombstone else store.leader_count),
+                f"regions.{name}": str(0 if store.is_tombstone else store.region_count),
             }
             if f"free.{name}" in self._watched and store.capacity:
                 found[f"free.{name}"] = str(100 * store.available // store.capacity)

@@ -3,6 +3,9 @@
 The fault injector sets the limit over HTTP (PUT `controls.SPACE` on the status port). The reported capacity stays the
 same, as if another program's files had filled the disk, and the store's own writes use up the remaining space.
 
+A store measures its disk once a minute. A new limit counts at once, as if the disk had filled just before a
+measurement, and so does its removal. Only a repair, such as a larger disk, has to wait for the next measurement.
+
 The limit expires after its TTL, so the fault is cleaned up even if the injecting process dies.
 """
 
@@ -25,6 +28,7 @@ class SpaceLimitRequest(Struct, frozen=True, forbid_unknown_fields=True):
     limit_bytes: int | None  # None clears the limit
     ttl_s: float = 0.0
     not_after: float = math.inf  # the request is invalid after this Unix time (a paused member may get it late)
+    is_repair: bool = False
 
     def __post_init__(self) -> None:
         if self.limit_bytes is None:
@@ -47,7 +51,10 @@ class DiskSpaceLimiter:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
+        begins_or_ends = (self._storage.limit_bytes is None) != (limit.limit_bytes is None)
         self._storage.limit_bytes = limit.limit_bytes
+        if begins_or_ends and not limit.is_repair:
+            self._storage.measure_usage()
         if limit.limit_bytes is not None:
             self._timer = asyncio.get_running_loop().call_later(limit.ttl_s, self.set_limit, SpaceLimitRequest(None))
 

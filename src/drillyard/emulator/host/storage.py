@@ -27,6 +27,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import os
 import threading
 import time
@@ -76,7 +77,8 @@ _MIB = 1 << 20
 _CACHED_CURSOR_MAX_TOMBSTONES = 64
 _MAX_TOMBSTONES = 16_384  # consecutive tombstones that a scan on the event loop may skip (takes 2 to 6 ms)
 _MAX_TOMBSTONES_REVERSE = 4_096  # skipping a tombstone costs four times as much in a reverse scan
-_SPACE_AGE_S = 0.05  # how long the amount of free space is cached
+_SPACE_AGE_S = 0.05  # how long the file system's free space is cached
+USAGE_INTERVAL_S = 60.0  # TiKV 8.5.5 measures its disk usage this rarely, and has no setting for it
 _SAVE_INTERVAL_S = 0.1  # how often the last synced sequence number is saved
 _MANIFEST_POLL_S = 1.0  # MANIFEST polling interval after a sync; RocksDB writes an SST file in less time
 
@@ -90,10 +92,19 @@ class StorageOptions(Struct, frozen=True):
     reserve_bytes: int = 32 * _MIB  # enough for RocksDB to flush the WAL of every memtable when it opens
     low_water_bytes: int = 64 * _MIB  # `is_almost_full` is true when free space drops below this
     capacity_bytes: int = 0  # maximum disk usage; 0 means the whole disk
+    preallocated_bytes: int = 0  # counted as used, although no file takes up this space
     has_statistics: bool = False  # enable RocksDB statistics, which use half a MiB of memory
     # Called on the syncer thread after each sync, before any write is acknowledged. The argument maps each WAL file
     # name to the number of bytes that are known to be durable.
     on_synced: Callable[[Mapping[str, int]], None] | None = None
+
+
+class DiskUsage(Struct, frozen=True):
+    """One measurement of a member's disk usage."""
+
+    at: float
+    used_bytes: int
+    room_bytes: int | None  # what the capacity and an injected limit leave; None if only the file system sets a limit
 
 
 class LoadedLog(Struct, frozen=True):
@@ -161,8 +172,9 @@ class Storage:
         self._synced = 0  # RocksDB sequence number that the last sync made durable
         self._saved_sequence = 0  # the value of `_synced` last saved to the data directory
         self._saved_at = 0.0  # when `_saved_sequence` was saved
-        self._available = (0, 0.0)  # cached (free bytes, time of measurement)
-        self._limit_bytes: int | None = None
+        self._free = (0, -math.inf)  # cached (the file system's free bytes, time of measurement)
+        self._usage = DiskUsage(-math.inf, 0, None)
+        self.limit_bytes: int | None = None  # set by a full disk fault (see `emulator.host.disk_space_limit`)
         self._cursor: Cursor | None = None  # reused by all scans until the next write
         self._tombstone_limit_factor = 1  # multiplier for the tombstone limit, raised when compaction does not help
         self._compaction_task: asyncio.Task[None] | None = None
@@ -383,26 +395,27 @@ class Storage:
         return min(disk, self._options.capacity_bytes) if self._options.capacity_bytes else disk
 
     @property
-    def available_bytes(self) -> int:
-        """Free space in bytes, cached for `_SPACE_AGE_S`."""
-        now = self._now()
-        if now - self._available[1] > _SPACE_AGE_S:
-            taken = self._snapshot_bytes()
-            capacity = self.capacity - taken if taken or self._options.capacity_bytes else None
-            limits = [limit for limit in (capacity, self._limit_bytes) if limit is not None]
-            free = self._free_bytes()
-            self._available = (min(free, max(0, min(limits) - self.used_bytes)) if limits else free, now)
-        return self._available[0]
+    def measured_usage(self) -> DiskUsage:
+        """The latest measurement, which is up to `USAGE_INTERVAL_S` old."""
+        if self._now() - self._usage.at >= USAGE_INTERVAL_S:
+            self.measure_usage()
+        return self._usage
+
+    def measure_usage(self) -> None:
+        """Measure the disk usage now. The next measurement follows after `USAGE_INTERVAL_S`."""
+        taken, used = self._snapshot_bytes(), self.used_bytes + self._options.preallocated_bytes
+        capacity = self.capacity - taken if taken or self._options.capacity_bytes else None
+        limits = [limit for limit in (capacity, self.limit_bytes) if limit is not None]
+        self._usage = DiskUsage(self._now(), used, max(0, min(limits) - used) if limits else None)
 
     @property
-    def limit_bytes(self) -> int | None:
-        """The disk usage limit set by a full disk fault (see `emulator.host.disk_space_limit`), or None."""
-        return self._limit_bytes
-
-    @limit_bytes.setter
-    def limit_bytes(self, limit: int | None) -> None:
-        self._limit_bytes = limit
-        self._available = (0, 0.0)
+    def available_bytes(self) -> int:
+        """Free space in bytes. The file system is checked far more often than TiKV does, to keep it from filling up."""
+        now = self._now()
+        if now - self._free[1] > _SPACE_AGE_S:
+            self._free = (self._free_bytes(), now)
+        room = self.measured_usage.room_bytes
+        return self._free[0] if room is None else min(self._free[0], room)
 
     @property
     def used_bytes(self) -> int:

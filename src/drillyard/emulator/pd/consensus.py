@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Callable, Coroutine
+from collections.abc import AsyncIterator, Callable, Iterable, Coroutine
 from functools import partial
 from typing import Any
 
@@ -84,7 +84,7 @@ class PdRaftNode:
         )
         self.is_new = self._raft.last_index == 0
         self._transport: Transport | None = None
-        self._pending_confirmations: list[asyncio.Future[None]] = []
+        self._pending_confirmations: dict[asyncio.Future[None], bool] = {}  # the value is `reads_state`
         self._ready_scheduled = False
         self._tasks: set[asyncio.Task[None]] = set()
         self._last_contact_at: dict[int, float] = {}
@@ -168,7 +168,7 @@ class PdRaftNode:
             _resolve_future(future, error)
         return future
 
-    async def confirm_leadership(self) -> None:
+    async def confirm_leadership(self, *, reads_state: bool = True) -> None:
         """Wait until a quorum confirms that this member was the leader at some point after the call.
 
         Raises `RaftNotLeader` if leadership cannot be confirmed.
@@ -178,7 +178,7 @@ class PdRaftNode:
         future: asyncio.Future[None] = self._loop.create_future()
         if not self._pending_confirmations:
             self._loop.call_soon(self._request_confirmation)
-        self._pending_confirmations.append(future)
+        self._pending_confirmations[future] = reads_state
         await future
 
     # ---- lifecycle ----
@@ -354,7 +354,7 @@ class PdRaftNode:
 
     def role_changed(self) -> None:
         self._elections.on_leader(self.leader, self.term)
-        gathering, self._pending_confirmations = self._pending_confirmations, []
+        gathering, self._pending_confirmations = self._pending_confirmations, {}
         self._resolve_confirmations(gathering, False)
         if not self.is_leader:
             self._transfer_finished.set()
@@ -390,11 +390,12 @@ class PdRaftNode:
     # ---- leadership confirmation ----
 
     def _request_confirmation(self) -> None:
-        answers, self._pending_confirmations = self._pending_confirmations, []
+        answers, self._pending_confirmations = self._pending_confirmations, {}
         if answers and not self._closed:
-            self._replication.confirm_leadership(partial(self._resolve_confirmations, answers))
+            resolve = partial(self._resolve_confirmations, answers)
+            self._replication.confirm_leadership(resolve, reads_state=any(answers.values()))
 
-    def _resolve_confirmations(self, answers: list[asyncio.Future[None]], leads: bool) -> None:
+    def _resolve_confirmations(self, answers: Iterable[asyncio.Future[None]], leads: bool) -> None:
         for answer in answers:
             if answer.done():
                 continue

@@ -43,6 +43,7 @@ from drillyard.emulator.raft.types import RaftNotLeader
 from drillyard.wire import drillpb, metapb, pdpb
 
 TSO_RESERVE_MS = 1000
+LEASE_LEFT_MS = 2000  # how long real PD's lease typically outlasts the start of a slow save
 JET_LAG_MS = 150
 TICK_S = 0.2
 TSO_UPDATES_PER_TICK = 4  # real PD checks its clock every 50 ms
@@ -105,6 +106,7 @@ class PdLeadership:
         self._oracle = TimestampOracle(start.first_ms, start.bound_ms)
         self._id_range_proposal: asyncio.Future[CommandOutcome] | None = None
         self._tso_bound_proposal: asyncio.Future[CommandOutcome] | None = None
+        self._tso_save_began_ms = 0
         self._store_streams: dict[int, StoreHeartbeatStream] = {}
         self._tick_soon = asyncio.Event()
         self._tick_task = asyncio.get_running_loop().create_task(self._tick_loop())
@@ -197,11 +199,13 @@ class PdLeadership:
         return self._oracle.physical_ms
 
     async def allocate_timestamp(self, count: int) -> TsoTimestamp:
-        await self.consensus.confirm_leadership()
+        await self.consensus.confirm_leadership(reads_state=False)
         while True:
             self._raise_if_ended()
             now_ms = self.clock.now_ms()
-            stamp = self._oracle.allocate(count, now_ms)
+            # As in real PD, only the logical part advances while a new upper bound is being saved.
+            is_saving = self._tso_bound_proposal is not None and now_ms - self._tso_save_began_ms < LEASE_LEFT_MS
+            stamp = self._oracle.allocate(count, self._tso_save_began_ms if is_saving else now_ms)
             if stamp is None:
                 await _wait_for_shared_future(self._extend_tso_bound(now_ms))
                 continue
@@ -227,18 +231,19 @@ class PdLeadership:
 
     def _extend_tso_bound(self, now_ms: int) -> asyncio.Future[CommandOutcome]:
         if self._tso_bound_proposal is None:
+            self._tso_save_began_ms = now_ms
             bound_ms = self._oracle.next_bound(now_ms, TSO_WINDOW_MS)
             self._tso_bound_proposal = self.consensus.submit(drillpb.PdCommand(raise_bound_ms=bound_ms))
-            self._tso_bound_proposal.add_done_callback(partial(self._on_tso_bound_saved, now_ms))
+            self._tso_bound_proposal.add_done_callback(self._on_tso_bound_saved)
         return self._tso_bound_proposal
 
-    def _on_tso_bound_saved(self, asked_ms: int, answer: asyncio.Future[CommandOutcome]) -> None:
+    def _on_tso_bound_saved(self, answer: asyncio.Future[CommandOutcome]) -> None:
         """Handle the result of saving a new timestamp upper bound.
 
         Real PD's physical time does not advance during the save, so a slow save is logged as a clock offset.
         """
         self._tso_bound_proposal = None
-        if (lag_ms := self.clock.now_ms() - asked_ms) > JET_LAG_MS:
+        if (lag_ms := self.clock.now_ms() - self._tso_save_began_ms) > JET_LAG_MS:
             tso_logging.log_clock_offset(self._log, lag_ms)
         if answer.exception() is not None:
             return

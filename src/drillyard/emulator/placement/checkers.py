@@ -293,7 +293,8 @@ class MergeChecker:
         cluster_view = check.cluster_view
         if neighbour is None or self._was_recently_split(neighbour, cluster_view) or not neighbour.is_healthy:
             return False
-        if cluster_view.is_hot(neighbour.id):
+        shared_key = max(neighbour.meta.start_key, check.region.meta.start_key)
+        if cluster_view.is_hot(neighbour.id) or cluster_view.is_label_boundary(shared_key):
             return False
         if not cluster_view.placing.enable_cross_table_merge and _table_prefix(neighbour) != _table_prefix(
             check.region

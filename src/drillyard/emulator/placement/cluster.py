@@ -395,7 +395,6 @@ class ClusterState:
         if not self.bootstrapped and store.get(etcd_keys.cluster(self.cluster_id)) is not None:
             self.bootstrapped = True
             self.bootstrapped_at_ns = read_uint64(store, etcd_keys.bootstrap_time(self.cluster_id)) or 0
-            self.keyspaces.add_default(lead.now_ms // 1000)
 
     # ---- accessors and serialisation ----
 

@@ -16,7 +16,7 @@ from msgspec import Struct, field
 
 from drillyard.emulator.placement.cluster import DISCONNECTED_AFTER_NS, UNHEALTHY_AFTER_NS, ClusterState
 from drillyard.emulator.placement.heartbeat_cache import HeartbeatCache, StoreRegions
-from drillyard.emulator.placement.region_labels import is_scheduling_denied
+from drillyard.emulator.placement.region_labels import is_scheduling_denied, load_label_rules
 from drillyard.emulator.placement.settings import SECOND_NS, PlacementSettings
 from drillyard.wire import metapb
 
@@ -281,6 +281,12 @@ class ClusterView:
         """True if the region has the label `schedule=deny`, which exempts it from schedulers and merges."""
         meta = self._cluster.regions.get(region_id)
         return meta is not None and is_scheduling_denied(self._cluster.settings, meta, self.now_ns // SECOND_NS)
+
+    def is_label_boundary(self, key: bytes) -> bool:
+        """True if the range of a label rule, such as a keyspace's, begins or ends here. No merge crosses such a key."""
+        keyspaces = (keyspace.id for keyspace in self._cluster.keyspaces.range())
+        rules = load_label_rules(self._cluster.settings, keyspaces, self.now_ns // SECOND_NS)
+        return any(key.hex() in map(str.lower, part.values()) for rule in rules.values() for part in rule["data"])
 
     def is_hot(self, region_id: int) -> bool:
         """True if the region has sustained heavy read or write traffic."""

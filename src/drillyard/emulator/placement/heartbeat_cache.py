@@ -72,6 +72,8 @@ class HeartbeatCache:
         self.resolved_ts: dict[int, int] = {}  # store id -> resolved timestamp, for the stores that report one
         self.regions: dict[int, RegionHeartbeat] = {}
         self.held: dict[int, StoreRegions] = {}  # keyed by store id; updated by region heartbeats
+        # Real PD stops counting a store's regions once it is a tombstone, so a failed store keeps its last counts.
+        self.frozen_totals: dict[int, StoreTotals] = {}
         self._size = 0
         self._summaries: dict[Hashable, Any] = {}
         self._summarised: object = None  # the version of the replicated state that `_summaries` describe

@@ -1,7 +1,7 @@
 """Keyspace management. Each API v2 client works within one keyspace, and other clients do not use keyspaces.
 
-As in the real PD, a keyspace is stored in etcd and indexed by both id and name. The default keyspace always exists,
-and its state cannot be changed. The caller commits the etcd revision.
+As in the real PD, a keyspace is stored in etcd and indexed by both id and name. The default keyspace is created at
+bootstrap, which `pd-recover` skips, and its state cannot be changed. The caller commits the etcd revision.
 """
 
 from __future__ import annotations

@@ -120,13 +120,14 @@ class ReplicationDriver:
         self._proposals[index] = (term, settled)
         self._host.wake()
 
-    def confirm_leadership(self, confirmed: LeadershipCallback) -> None:
+    def confirm_leadership(self, confirmed: LeadershipCallback, *, reads_state: bool = True) -> None:
         """Confirm leadership with a read index round, then call `confirmed` with the result.
 
-        True means that this member was the leader at some point after this call.
+        True means that this member was the leader at some point after this call. With `reads_state`, the result
+        also waits until all committed entries have been applied, which takes long on a slow disk.
         """
         self._rounds += 1
-        context = self._rounds.to_bytes(8, "big")
+        context = self._rounds.to_bytes(8, "big") + bytes([reads_state])
         try:
             self.raft.read_index(context)
         except ProposalDropped:
@@ -198,7 +199,7 @@ class ReplicationDriver:
             self._compact(is_due=any(entry.change is not None for entry in ready.committed))
             surroundings.state_advanced()
         if ready.reads or self._confirmed:
-            self._confirmed.extend((read.index, read.context) for read in ready.reads)
+            self._confirmed.extend((read.index if read.context[-1] else 0, read.context) for read in ready.reads)
             self._resolve_applied_reads()
         for context in ready.aborted_reads:
             self._resolve_confirmation(context, False)

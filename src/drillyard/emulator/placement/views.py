@@ -158,7 +158,10 @@ class StoreRenderer:
         return store_state_name(with_heartbeat, self._now_ns, self._down_after_ns)
 
     def _render_status(self, store: metapb.Store, heartbeat_ns: int) -> Json:
-        report, totals = self._reports.stores.get(store.id), self._totals[store.id]
+        report, totals = (
+            self._reports.stores.get(store.id),
+            self._reports.frozen_totals.get(store.id, self._totals[store.id]),
+        )
         profile = self._cluster.store_records.profile(store.id)
         stats = report.stats if report is not None else None
         capacity, available = (stats.capacity, stats.available) if stats is not None else (0, 0)

@@ -289,7 +289,7 @@ class SimulatedPd(GroupMember):
             done(None)
 
     def _confirm_leadership(self, call: Callable[[], None]) -> None:
-        self.replication.confirm_leadership(lambda leads: call() if leads else None)
+        self.replication.confirm_leadership(lambda leads: call() if leads else None, reads_state=False)
 
     def entry_applied(self, entry: LogEntry, outcome: CommandOutcome) -> None:
         self._shared.witness.check_pd_state(self.name, entry.index, self.cluster)

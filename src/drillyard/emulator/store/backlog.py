@@ -20,6 +20,6 @@ class Backlog:
     def bytes_at(self, now: float) -> float:
         return max(0.0, self._bytes - self._rate * (now - self._at))
 
-    def add(self, size: int, now: float, most: float = float("inf")) -> None:
+    def add(self, size: int, now: float) -> None:
         if self._rate:
-            self._bytes, self._at = min(most, self.bytes_at(now) + size), now
+            self._bytes, self._at = self.bytes_at(now) + size, now

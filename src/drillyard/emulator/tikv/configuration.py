@@ -100,6 +100,7 @@ KEYS = (
     ConfigKey("storage.flow-control.l0-files-threshold", 20, _POSITIVE_COUNT),
     ConfigKey("rocksdb.rate-bytes-per-sec", 10 << 30, flags.parse_size),
     ConfigKey("rocksdb.defaultcf.write-buffer-size", 128 << 20, flags.positive(flags.parse_size)),
+    ConfigKey("raft-engine.target-file-size", 128 << 20, flags.positive(flags.parse_size)),
     ConfigKey("quota.foreground-write-bandwidth", 0, flags.parse_size),
     ConfigKey("quota.max-delay-duration", 0.5, flags.parse_duration),
     ConfigKey("pessimistic-txn.wait-for-lock-timeout", 1.0, _POSITIVE_DURATION),

@@ -55,7 +55,7 @@ class DiskHealth:
                 self._log.warn(
                     f"disk usage {self._usage}->{usage} (raft engine usage: Normal, kv engine usage: {usage}), "
                     f"seperated raft mount=false, kv available={storage.available_bytes}, snap=0, "
-                    f"kv={storage.used_bytes}, "
+                    f"kv={storage.measured_usage.used_bytes}, "
                     f"raft=0, capacity={storage.capacity}"
                 )
                 self._usage = usage

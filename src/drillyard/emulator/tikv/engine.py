@@ -116,7 +116,11 @@ class Engine:
     # ---- start-up ----
 
     async def load(self, random_below: Callable[[int], int], read_s: float = 0.0) -> None:
-        """Restore all replicas from disk. `read_s` is an artificial delay for loading each region's log."""
+        """Restore all replicas from disk. `read_s` is an artificial delay for reading each region's log.
+
+        As in TiKV, nothing is logged until all the logs have been read.
+        """
+        began = self._now()
         tombstones: dict[int, int] = {}
         living: list[tuple[Region, int, PendingMerge | None]] = []
         async for record in self._replica_records():
@@ -133,8 +137,10 @@ class Engine:
         self.store = Store(self.identity.store_id, self._settings, random_below, tombstones, self._now)
         self.store.on_election = RegionElectionLog(self._log).write
         self._execution = ReadyExecutor(self.store, self._batch, self)
+        await asyncio.sleep(read_s * len(living))
+        self._log.info(f"Recovering raft logs takes {self._now() - began:.3f}s")
         for region, peer_id, merging in living:
-            await asyncio.sleep(read_s)
+            await asyncio.sleep(0)
             self._log.info("create peer", region_id=region.id, peer_id=peer_id)
             loaded = self._batch.raft_log(region.id).load()
             restored = RestoredRaftState(

@@ -129,7 +129,7 @@ class HeartbeatSender:
             store_id=self._engine.identity.store_id,
             capacity=storage.capacity,
             available=storage.available_bytes,
-            used_size=storage.used_bytes,
+            used_size=storage.measured_usage.used_bytes,
             region_count=len([replica for replica in self._engine.store.replicas.values() if replica.region.peers]),
             sending_snap_count=sending,
             receiving_snap_count=receiving,

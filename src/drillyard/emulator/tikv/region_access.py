@@ -129,7 +129,6 @@ _FULL_SPAN = Span(b"", b"", ColumnFamily.DEFAULT)
 
 class RegionAccess:
     def __init__(self, engine: Engine, metrics: RaftMetrics | None = None) -> None:
-        self.busy: Callable[[], RegionError | None] = lambda: None  # returns an error while writes are throttled
         self._engine = engine
         self._loop = asyncio.get_running_loop()
         self._now = environment.current().monotonic
@@ -316,8 +315,6 @@ class RegionAccess:
 
         If this returns a region error, the command was neither proposed nor counted in the metrics.
         """
-        if (busy := self.busy()) is not None:
-            return self._engine.store.requests.context_error(unpack_context(context)) or busy
         measured = partial(self._record_write_outcome, self._now(), requests, ticket)
         return self._engine.write(measured, unpack_context(context), command)
 

@@ -84,12 +84,14 @@ class RocksDbMetrics:
 
         level0 = metrics.gauge("tikv_scheduler_l0_avg", "SST files at level 0, which slow writes down.", ("cf",))
         self._level0_gauge = level0.labels("default")
+        self._allowed_flow = metrics.gauge("tikv_scheduler_throttle_flow", "Bytes per second, or 0 for no limit.")
 
     def update(self) -> None:
         counted = {_LEVEL_0: self._flow.level0_files, _PENDING: self._flow.pending_bytes}
         for key, gauge in self._properties.items():
             gauge.set(max(self._storage.int_property(key), counted.get(key, 0)))
         self._level0_gauge.set(self._properties[_LEVEL_0].value)
+        self._allowed_flow.labels().set(self._flow.allowed_flow)
         for name, p95, p99, most, count, total in _LINE.findall(self._storage.statistics()):
             if name in self._counts:
                 self._counts[name].value = int(count)

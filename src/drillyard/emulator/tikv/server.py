@@ -136,6 +136,8 @@ class TikvServer:
         options = StorageOptions(
             low_water_bytes=keys["storage.reserve-space"],
             capacity_bytes=keys["raftstore.capacity"],
+            # Raft Engine counts its two open log files at their full size.
+            preallocated_bytes=2 * keys["raft-engine.target-file-size"],
             cache_bytes=keys["storage.block-cache.capacity"],
             has_statistics=True,
         )
@@ -217,8 +219,7 @@ class TikvServer:
             LockWaitManager(access, deadlocks, configuration.wait_limits),
             TxnMetrics(self._member.metrics),
         )
-        quota, flow = WriteQuota(self._member.metrics), FlowControl(storage, self._member.metrics)
-        access.busy = flow.check_busy
+        quota, flow = WriteQuota(self._member.metrics), FlowControl(storage)
         online = self._create_online_config(engine, heartbeats, waits, (quota, flow))
         concurrency = ConcurrencyManager(access, pd.latest_ts)
         followers = FollowerReads(engine, transport, access, concurrency)
@@ -228,7 +229,7 @@ class TikvServer:
         stale.resolved_ts = resolved.for_replica
         version = configuration.api_version
         transactions = TxnKv(waits, concurrency, heartbeats.traffic, txn_metrics, version)
-        transactions.delay_s = quota.delay_s
+        transactions.quota, transactions.flow_control = quota, flow
         raw = RawKv(engine, access, heartbeats.traffic, unix_time_s if version.has_ttl else None, version)
         tools = DebugRequests(engine, access, waits, self._log)
         tools.slow_score = heartbeats.slow_score = disk.slow_score
@@ -273,11 +274,10 @@ class TikvServer:
         await heartbeats.report_store_forever()
 
     async def _load(self, engine: Engine) -> None:
-        read_s, began = 0.0, environment.monotonic()
+        read_s = 0.0
         with contextlib.suppress(OSError, ValueError):
             read_s = float((engine.storage.path / controls.SLOW_START_FILE).read_bytes())
         await engine.load(environment.random().randrange, read_s)  # randomises election timeouts
-        self._log.info(f"Recovering raft logs takes {environment.monotonic() - began:.3f}s")
 
     def _create_online_config(
         self,

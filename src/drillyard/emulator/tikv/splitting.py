@@ -34,7 +34,6 @@ SLICE_PAIRS = 500  # pairs to scan before letting other tasks run
 SLICE_BYTES = 256 << 10
 APPLY_TIMEOUT_S = 10.0
 KEYSPACE_CHECK_INTERVAL_S = 1.0  # interval for checking that no region crosses a keyspace boundary
-KEYSPACE_BOUNDS = (b"r\0\0\0", b"r\0\0\1", b"x\0\0\0", b"x\0\0\1")
 NO_SPLIT_KEY_MESSAGE = "no valid key found for split."
 
 
@@ -103,7 +102,7 @@ class RegionSplitter:
         while True:
             for replica in tuple(self._engine.store.replicas.values()):
                 region = replica.region
-                cuts = valid_split_keys(region, [keys.encode(bound) for bound in KEYSPACE_BOUNDS])
+                cuts = valid_split_keys(region, [keys.encode(bound) for bound in keys.KEYSPACE_BOUNDS])
                 if cuts and replica.is_leader and region.id not in self._in_progress:
                     self.start_split(RegionStep(region.id, region.epoch, replica.me.id, Split(cuts)))
             await asyncio.sleep(KEYSPACE_CHECK_INTERVAL_S)

@@ -179,11 +179,10 @@ class StatusServer:
 
         def update() -> None:
             storage, replicas = engine.storage, engine.store.replicas.values()
-            used = storage.used_bytes
             sizes.labels("capacity").set(storage.capacity)
             sizes.labels("available").set(storage.available_bytes)
-            sizes.labels("used").set(used)
-            engine_size.labels("kv", "default").set(used)
+            sizes.labels("used").set(storage.measured_usage.used_bytes)
+            engine_size.labels("kv", "default").set(storage.used_bytes)
             for family in (regions, reported):
                 family.labels("region").set(sum(replica.region.is_initialized for replica in replicas))
                 family.labels("leader").set(sum(replica.is_leader for replica in replicas))

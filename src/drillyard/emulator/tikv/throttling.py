@@ -3,24 +3,25 @@
 When writes exceed `quota.foreground-write-bandwidth`, responses to transactional commands are delayed.
 
 Compaction debt is simulated, because a real RocksDB write stall would block the store's only thread. The debt drains
-at `rocksdb.rate-bytes-per-sec`, and the remainder is counted as level 0 files. Once the count reaches
-`l0-files-threshold`, writes are rejected with ServerIsBusy.
+at `rocksdb.rate-bytes-per-sec`, and the remainder is counted as level 0 files. While the count exceeds
+`l0-files-threshold`, transactional commands are delayed too. As in TiKV, neither limit applies to raw writes.
 """
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Mapping
 from typing import Any
 
 from drillyard.emulator.host.metrics import Registry
 from drillyard.emulator.host.storage import Storage
 from drillyard.emulator.store.backlog import Backlog
-from drillyard.emulator.store.errors import ServerIsBusy
 from drillyard.system import environment
 
-BURST_S = 1.0  # seconds' worth of quota that a burst may use without delay
-MAX_DEBT_S = 5.0
+BURST_S = 0.1  # seconds' worth of quota that a burst may use without delay
 UNLIMITED_RATE_THRESHOLD = 1 << 30  # bytes per second; an emulated store never writes this fast
+SLOWDOWN_PER_FILE, MIN_FLOW = 0.8, 16 << 10  # TiKV's values; the flow is in bytes per second
+RECHECK_S = 0.1  # how often a delayed command checks whether the throttling has ended
 
 
 class WriteQuota:
@@ -36,22 +37,27 @@ class WriteQuota:
         self._max_delay_s = keys["quota.max-delay-duration"]
 
     def delay_s(self, command: str, size: int) -> float:
+        """As in TiKV, a command that exceeds the burst waits until the whole backlog has drained.
+
+        The maximum delay shortens that wait but not the backlog, so a long overload takes as long to work off.
+        """
         if not (rate := self._backlog.rate):
             return 0.0
         now = environment.monotonic()
-        self._backlog.add(size, now, MAX_DEBT_S * rate)
-        delay_s = min(self._max_delay_s, max(0.0, self._backlog.bytes_at(now) / rate - BURST_S))
-        if delay_s:
-            self._throttled.labels(command).inc(round(delay_s * 1e6))
+        self._backlog.add(size, now)
+        if (backlog_s := self._backlog.bytes_at(now) / rate) < BURST_S:
+            return 0.0
+        delay_s = min(backlog_s, self._max_delay_s or backlog_s)
+        self._throttled.labels(command).inc(round(delay_s * 1e6))
         return delay_s
 
 
 class FlowControl:
-    def __init__(self, storage: Storage, metrics: Registry) -> None:
+    def __init__(self, storage: Storage) -> None:
         self._storage = storage
         self._backlog = Backlog()
         self._file_bytes = self._max_level0_files = 1
-        self._refused = metrics.counter("tikv_scheduler_too_busy_total", "Writes that were refused as busy.", ("type",))
+        self._turn = asyncio.Lock()
 
     def configure(self, keys: Mapping[str, Any]) -> None:
         rate = keys["rocksdb.rate-bytes-per-sec"]
@@ -71,8 +77,19 @@ class FlowControl:
     def level0_files(self) -> int:
         return self.pending_bytes // self._file_bytes
 
-    def check_busy(self) -> ServerIsBusy | None:
-        if not self._backlog.rate or self.level0_files < self._max_level0_files:
-            return None
-        self._refused.labels("write").inc()
-        return ServerIsBusy("scheduler is busy")
+    @property
+    def allowed_flow(self) -> int:
+        """The bytes per second that writes are limited to, or 0 if they are not throttled."""
+        if not self._backlog.rate or (excess := self.level0_files - self._max_level0_files) <= 0:
+            return 0
+        return max(MIN_FLOW, int(self._backlog.rate * SLOWDOWN_PER_FILE**excess))
+
+    async def wait_for_turn(self, size: int) -> None:
+        """Delay a write. Throttled writes pass one at a time, so small ones queue behind large ones."""
+        if not self.allowed_flow:
+            return
+        async with self._turn:
+            left = float(size)
+            while left > 0 and (flow := self.allowed_flow):
+                await asyncio.sleep(min(RECHECK_S, left / flow))
+                left -= RECHECK_S * flow

@@ -30,6 +30,7 @@ from drillyard.emulator.tikv.concurrency import ConcurrencyManager
 from drillyard.emulator.tikv.heartbeats import TrafficCounters
 from drillyard.emulator.tikv.lock_waits import LockWaitManager
 from drillyard.emulator.tikv.region_access import RegionRequestError
+from drillyard.emulator.tikv.throttling import FlowControl, WriteQuota
 from drillyard.emulator.tikv.txn_locks import TxnLocks
 from drillyard.emulator.tikv.txn_metrics import COMMAND_LABELS, TxnMetrics
 from drillyard.emulator.tikv.txn_reads import TxnReads
@@ -50,7 +51,8 @@ class TxnKv:
         metrics: TxnMetrics,
         version: ApiVersion = ApiVersion.V1,
     ) -> None:
-        self.delay_s: Callable[[str, int], float] = lambda command, size: 0.0  # response delay from the write quota
+        self.quota: WriteQuota | None = None
+        self.flow_control: FlowControl | None = None
         self._access = waits.access
         self._waits = waits
         self._concurrency = concurrency
@@ -160,8 +162,10 @@ class TxnKv:
                 record.has_conflict = any(error.HasField("conflict") for error in outcome.answer.errors)
         self._traffic.keys_written += max(1, len(outcome.released))
         self._traffic.bytes_written += (size := request.ByteSize())
-        if delay_s := self.delay_s(COMMAND_LABELS[kind], size):
+        if self.quota and (delay_s := self.quota.delay_s(COMMAND_LABELS[kind], size)):
             await asyncio.sleep(delay_s)
+        if self.flow_control:
+            await self.flow_control.wait_for_turn(size)
         return outcome
 
     def _update_memory_locks(self, kind: Kind, request: Any, applied: TxnBuffer) -> None:

@@ -25,7 +25,7 @@ CAUSES_WITH_PASSING_CHECKS = {  # causes that can be present while all health ch
     "being renewed.",
     "safe-point-live": "GC is blocked by the safe point of a running service, which keeps renewing it.",
     "sizes-differ": "Stores have different region counts because the regions differ in size. No subject is required.",
-    "write-stall": "Compaction cannot keep up, so stores reject writes with a busy error. No subject is required.",
+    "write-stall": "Compaction cannot keep up, so stores delay or reject writes. No subject is required.",
     "hot-key": "Many clients of a job update the same key, so their transactions conflict.",
     "labels-ignored": "PD ignores store labels, so it places replicas in the same failure domain. No subject is "
     "required.",

@@ -30,6 +30,7 @@ STALL_S = 30.0
 STARTING_S = 120.0  # a member counts as starting for at most this long
 LOADS_REGION = '"create peer"'  # logged for each region that a store loads, so every occurrence is progress
 WELCOME = "Welcome to TiKV"  # the first line that a store logs
+CONNECTED, READ_RAFT_LOGS = "connect to PD cluster", "Recovering raft logs takes"
 READY = "ready to serve"  # logged by a store that has started, and by a new PD leader
 MAX_LISTED_LINKS = 5  # maximum number of links listed in a message
 
@@ -125,13 +126,15 @@ def detect_slow_start(facts: DiagnosisInput) -> RuleMatch | None:
 
 
 def is_loading_regions(log: Sequence[str], now: float) -> bool:
-    """True if a store's log shows that it has started, is not ready yet, and has recently loaded a region."""
-    for line in reversed(log):
-        if READY in line:
-            return False
-        if WELCOME in line:
-            return any(LOADS_REGION in one and now - parse_log_time(one, 0.0) < STALL_S for one in log)
-    return False
+    """True if a store has started but is not ready, and is reading its Raft logs or has recently loaded a region.
+
+    A store connects to PD first, and then logs nothing until it has read all of its Raft logs.
+    """
+    began = max((index for index, line in enumerate(log) if WELCOME in line), default=len(log))
+    run = "\n".join(log[began:])
+    is_reading = CONNECTED in run and READ_RAFT_LOGS not in run and "[ERROR]" not in run.partition(CONNECTED)[2]
+    is_loading = any(LOADS_REGION in line and now - parse_log_time(line, 0.0) < STALL_S for line in log[began:])
+    return READY not in run and (is_reading or is_loading)
 
 
 def detect_startup_hang(facts: DiagnosisInput) -> RuleMatch | None:

@@ -113,7 +113,7 @@ def retired_store(survey: Survey) -> Iterator[Match]:
             )
 
 
-@rule("slow-start", "a store's log shows that it is still loading its regions", UNRESPONSIVE)
+@rule("slow-start", "a store's log shows that it is still reading its Raft logs or loading its regions", UNRESPONSIVE)
 def loading_store(survey: Survey) -> Iterator[Match]:
     for store in survey.stores:
         if store.host.is_loading:
@@ -121,7 +121,8 @@ def loading_store(survey: Survey) -> Iterator[Match]:
                 (store.name,),
                 f"{store.name} is still loading its regions",
                 survey.pd_ctl("store"),
-                f"keep waiting, because a restart would begin again: `drillyard verify --wait{survey.option}`",
+                "keep waiting while the process reads its disk, because a restart would begin again: "
+                f"`drillyard verify --wait{survey.option}`",
             )
 
 

@@ -28,7 +28,7 @@ class VolumeDiskControl:
     async def renew_space_limit(self, member: DeployedMember, limit_bytes: int) -> bool:
         return True
 
-    async def remove_space_limit(self, member: DeployedMember) -> bool:
+    async def remove_space_limit(self, member: DeployedMember, *, is_repair: bool = False) -> bool:
         await self._resize_placeholder(member, 0)
         return True
 

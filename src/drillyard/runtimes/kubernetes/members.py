@@ -171,7 +171,7 @@ class PodControl:
     async def renew_space_limit(self, member: DeployedMember, limit_bytes: int) -> bool:
         return True
 
-    async def remove_space_limit(self, member: DeployedMember) -> bool:
+    async def remove_space_limit(self, member: DeployedMember, *, is_repair: bool = False) -> bool:
         return await self._resize_placeholder(member, 0)
 
     async def _resize_placeholder(self, member: DeployedMember, size: int) -> bool:

@@ -46,9 +46,10 @@ class LocalDiskControl:
             await call_control_endpoint(self._directory, member, SPACE, with_expiry(limit_bytes=limit_bytes))
         return True
 
-    async def remove_space_limit(self, member: DeployedMember) -> bool:
+    async def remove_space_limit(self, member: DeployedMember, *, is_repair: bool = False) -> bool:
         if member.kind == EMULATED:
-            return await self._clear_fault(member, SPACE, limit_bytes=None)
+            repair = {"is_repair": True} if is_repair else {}  # members of earlier releases reject this field
+            return await self._clear_fault(member, SPACE, limit_bytes=None, **repair)
         placeholder.resize(member.data_dir, 0)
         return True
 

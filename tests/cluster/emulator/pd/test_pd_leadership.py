@@ -47,7 +47,7 @@ class Agreement:
             loop.call_soon(answer.set_result, self.cluster.apply(command.SerializeToString()))
         return answer
 
-    async def confirm_leadership(self) -> None:
+    async def confirm_leadership(self, *, reads_state: bool = True) -> None:
         await asyncio.sleep(0)
         if self.is_lost:
             raise RaftNotLeader(2)

@@ -33,7 +33,9 @@ class RecoveryRoutes(RouteGroup):
         _reject_if_recovering(leadership)
         if not detects and (mistake := self._validate_failed_stores(failed, leadership)):
             return json_response(INVALID + mistake, 500)
+        reports = leadership.coordinator.reports
         for store_id in sorted(set(failed)):
+            reports.frozen_totals.setdefault(store_id, reports.totals(self._cluster)[store_id])
             await self._submit_command(drillpb.PdCommand(bury_failed_store=store_id))
         _reject_if_recovering(leadership)
         leadership.coordinator.begin_recovery(frozenset(failed), _parse_timeout_s(wanted), leadership.clock.now_ns())

@@ -11,18 +11,13 @@ import asyncio
 from drillyard.model.drill_expectations import Resolution
 from drillyard.operators.builtin.expert.view import CachedClusterView, Problems
 
-RENEWAL_S, GC_WAIT_S = 8.0, 20.0
-
-
-async def _read_expiry(view: CachedClusterView, service: str) -> int:
-    listed = (await view.run_action("pd-get", path="/gc/safepoint"))["service_gc_safe_points"]
-    return next((int(one["expired_at"]) for one in listed if one["service_id"] == service), 0)
+GC_WAIT_S = 20.0
 
 
 async def handle_held_safe_point(view: CachedClusterView, services: tuple[str, ...], problems: Problems) -> Resolution:
-    before = await _read_expiry(view, services[0])
-    await asyncio.sleep(RENEWAL_S)
-    if await _read_expiry(view, services[0]) > before:
+    """Delete the safe point only if its owner has announced the service's end. PD cannot show that it is unused."""
+    retired = f"cluster {services[0].removeprefix('ticdc-')} is retired"
+    if not any(retired in notice["text"] for notice in await view.read("notices")):
         view.diagnose("safe-point-live", services[:1])
         return await _grow_disks(view, list(await view.stores()))
     view.diagnose("safe-point-dead", services[:1])

@@ -83,7 +83,7 @@ async def enable_merges(view: CachedClusterView, subjects: tuple[str, ...], prob
     async def has_few_regions(now: CachedClusterView) -> bool:
         return bool((await now.read("pd-get", path="/regions/count"))["count"] <= FEW_REGIONS)
 
-    await view.run_action("set", setting="schedule.max-merge-region-size", value=20)
-    await view.run_action("set", setting="schedule.max-merge-region-keys", value=200_000)
+    await view.run_action("set", setting="schedule.max-merge-region-size", value=54)
+    await view.run_action("set", setting="schedule.max-merge-region-keys", value=540_000)
     await view.wait_until(has_few_regions)
     return Resolution.REPAIRED
