@@ -88,6 +88,7 @@ nav:
       - The emulator: reference/emulator.md
   - Internals:
       - Measured results: internals/results.md
+      - Real servers: internals/real-servers.md
       - Diagnosis accuracy: internals/diagnosis-accuracy.md
       - Health checks: internals/health-checks.md
       - Virtual time: internals/virtual-time.md

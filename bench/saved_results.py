@@ -29,7 +29,7 @@ def build_document(bench: str, results: Results, took_s: float, failure: str) ->
     told: dict[str, Any] = {
         "bench": bench,
         "command": f"./yard bench {bench}",
-        "commit": _current_commit(),
+        "commit": current_commit(),
         "date": datetime.now(UTC).strftime("%Y-%m-%d %H:%M UTC"),
         "machine": describe_machine(),
         "took_s": round(took_s, 1),
@@ -82,7 +82,7 @@ def _cpu_model() -> str:
 
 
 @functools.cache
-def _current_commit() -> str:
+def current_commit() -> str:
     """Return the current commit, marked as changed if the code has uncommitted edits. Result files are ignored."""
     try:
         commit = _git("rev-parse", "--short", "HEAD")

@@ -18,9 +18,11 @@ from tools import (
     findings_page,
     monitoring_files,
     performance_page,
-    runbook_pages,
     stubs,
 )
+from tools.real_servers import page as real_servers_page
+from tools.runbook import pages as runbook_pages
+from tools.runbook.steps import GENERATED
 
 ROOT = Path(__file__).resolve().parents[1]
 DOCS = ROOT / "docs"
@@ -39,8 +41,8 @@ PAGES: Mapping[str, tuple[str, Callable[[], str]]] = {
 def generate_all() -> dict[Path, str]:
     """Return the up-to-date content of every generated file, keyed by path."""
     whole = {DOCS / name: NOTE.format(source=source) + text() for name, (source, text) in PAGES.items()}
-    of_drills = NOTE.format(source="the files in src/drillyard/drills/suites")
-    whole |= {DOCS / "reference" / name: of_drills + text for name, text in runbook_pages.pages().items()}
+    endings = runbook_pages.endings() | {"internals/real-servers.md": real_servers_page.text()}
+    whole |= {DOCS / name: _replace_ending(DOCS / name, text) for name, text in endings.items()}
     monitoring = {ROOT / path: text for path, text in monitoring_files.files().items()}
     package = ROOT / "src" / "drillyard"
     typed = {
@@ -50,6 +52,11 @@ def generate_all() -> dict[Path, str]:
     return whole | typed | performance_page.pages() | monitoring
 
 
+def _replace_ending(page: Path, generated: str) -> str:
+    written = page.read_text(encoding="utf-8").partition(GENERATED)[0]
+    return f"{written.rstrip()}\n\n{GENERATED}\n\n{generated}"
+
+
 def stale_files() -> list[Path]:
     return [
         path for path, text in generate_all().items() if not path.exists() or path.read_text(encoding="utf-8") != text
@@ -57,8 +64,9 @@ def stale_files() -> list[Path]:
 
 
 def update_stale_files() -> int:
+    generated = generate_all()
     for path in stale_files():
         path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_text(generate_all()[path], encoding="utf-8")
+        path.write_text(generated[path], encoding="utf-8")
         print(f"wrote {path.relative_to(ROOT)}")
     return 0

@@ -31,7 +31,8 @@ from pathlib import Path
 from tests.support.waiting import until
 
 ROOT = Path(__file__).resolve().parents[2]
-DOCUMENTS = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md"), *ROOT.glob("images/*.md")])
+RUNBOOK = set(ROOT.glob("docs/reference/runbook/*.md"))  # tests/real/test_runbook.py runs these during their drills
+DOCUMENTS = sorted({*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md"), *ROOT.glob("images/*.md")} - RUNBOOK)
 MARKERS = {"expect", "exit", "file", "continues", "background", "after", "lane", "not run"}
 LANES = ("processes", "clients", "containers")
 LINKED_FILES = ("yard", ".venv", "examples", "subjects", "scripts", "src", "pyproject.toml", "README.md", "LICENSE")

@@ -21,6 +21,7 @@ from drillyard.drills.trial import lifecycle
 from drillyard.drills.trial.tape_file import LiveTape
 from drillyard.health.findings.survey import Survey
 from drillyard.model.drill_expectations import TrueCause
+from drillyard.model.tape import find_trial_event
 from drillyard.operations import up
 from drillyard.operations.attach import attach
 from drillyard.operations.findings import survey_cluster
@@ -51,15 +52,7 @@ async def _survey_trial(drill: str, seed: int, folder: Path) -> SurveyedTrial:
     tapes, result = list[LiveTape](), asyncio.Future[SurveyedTrial]()
 
     async def observe(session: OperatorSession) -> None:
-        own = session.executor.cluster
-        async with OperationContext.for_home(folder / "attached").open_cluster("prod") as attached:
-            await attach(attached, AttachRequest("prod", (await own.refresh()).pd_endpoints))
-            before = await _survey_both(own, attached)
-            session.is_contacted.set()  # lets the incident begin
-            await session.pages_after(0)
-            await asyncio.sleep(AFTER_ALERT_S)
-            during = await _survey_both(own, attached)
-        result.set_result(SurveyedTrial(drill, seed, accepted_causes(tapes[0].recorder.history), before, during))
+        result.set_result(await survey_incident(session, tapes[0], folder))
 
     operator = Operator("findings", observe, is_built_in=True, connects_within_s=60)
     request = TrialRequest(drill, operator, seed, UpRequest(runtime="virtual"), folder)
@@ -69,6 +62,20 @@ async def _survey_trial(drill: str, seed: int, folder: Path) -> SurveyedTrial:
     if not result.done():
         raise RuntimeError(f"{drill} ended before it was surveyed: {trial.result().grade}")
     return result.result()
+
+
+async def survey_incident(session: OperatorSession, tape: LiveTape, folder: Path) -> SurveyedTrial:
+    """Survey the cluster before and during the incident. The operator must have `connects_within_s`."""
+    own = session.executor.cluster
+    async with OperationContext.for_home(folder / "attached").open_cluster("prod") as attached:
+        await attach(attached, AttachRequest("prod", (await own.refresh()).pd_endpoints))
+        before = await _survey_both(own, attached)
+        session.is_contacted.set()
+        await session.pages_after(0)
+        await asyncio.sleep(AFTER_ALERT_S)
+        during = await _survey_both(own, attached)
+    header = find_trial_event(tape.recorder.events)
+    return SurveyedTrial(header.drill, header.seed, accepted_causes(tape.recorder.history), before, during)
 
 
 async def _survey_both(own: ClusterAccess, attached: ClusterAccess) -> dict[str, Survey]:

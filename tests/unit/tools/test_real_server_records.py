@@ -1,0 +1,66 @@
+"""The comparison with real servers claims only what was recorded, and resumes where it stopped."""
+
+from argparse import Namespace
+
+import pytest
+from msgspec.structs import replace
+
+from drillyard.drills import catalogue
+from drillyard.drills.grading import GradeResult
+from tools.real_servers import __main__ as command
+from tools.real_servers import plan, records
+from tools.real_servers.comparison import judge_agreement, rank_correlation
+from tools.real_servers.records import EMULATED, Play, Record
+
+
+def record(drill, play, *_):
+    return Record(
+        drill=drill,
+        play=play,
+        runtime="virtual",
+        servers=EMULATED,
+        result=GradeResult.FAILED if play is Play.TRAP else GradeResult.PASSED,
+        is_as_expected=True,
+        fingerprint=records.fingerprint_of(drill, play),
+        commit="abc",
+        date="2026-01-01",
+        load_average=0.0,
+    )
+
+
+def test_rank_correlation_uses_mean_ranks_for_ties():
+    assert rank_correlation([(1, 0.9), (2, 0.5), (30, 0.4)]) == pytest.approx(-1)
+    assert rank_correlation([(1, 1), (2, 2), (2, 3), (3, 4)]) == pytest.approx(0.9**0.5)
+    assert rank_correlation([(1, 1), (1, 2)]) is None
+
+
+def test_a_drill_agrees_only_if_all_four_trials_end_as_expected():
+    both = solution, trap = [record("shrink", play) for play in plan.AGREEMENT]
+    wrong = [solution, replace(trap, is_as_expected=False)]
+    assert judge_agreement(both, both) == {"shrink": True}
+    assert judge_agreement(both, wrong) == judge_agreement(wrong, both) == {"shrink": False}
+    assert judge_agreement(both, [solution]) == {}
+
+
+@pytest.mark.parametrize(("old", "new", "kept"), [('title = "', 'title = "New: ', 1), ("rate = ", "rate = 1", 0)])
+def test_a_record_expires_when_its_drill_behaves_differently(tmp_path, monkeypatch, old, new, kept):
+    records.add(record("hot-region", Play.SOLUTION), tmp_path / "results")
+    source = catalogue.read_source("hot-region")
+    monkeypatch.setattr(catalogue, "read_source", lambda name: source.replace(old, new))
+    assert len(records.read_current(tmp_path / "results")) == kept
+
+
+def test_an_interrupted_run_continues_with_the_unfinished_trial(tmp_path, monkeypatch):
+    def run_trial(drill, play, *_):
+        started.append(play)
+        if len(started) == 2:
+            raise KeyboardInterrupt
+        return record(drill, play)
+
+    started, options = [], Namespace(results=tmp_path / "results", again=False)
+    trials = [("shrink", play, plan.VIRTUAL, EMULATED) for play in plan.AGREEMENT]
+    monkeypatch.setattr(command, "run_trial", run_trial)
+    with pytest.raises(KeyboardInterrupt):
+        command.run_missing_trials(trials, options)
+    assert command.run_missing_trials(trials, options)
+    assert started == [Play.SOLUTION, Play.TRAP, Play.TRAP]

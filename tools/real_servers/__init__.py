@@ -1,0 +1,1 @@
+"""Compare the drills on real PD and TiKV servers with the same drills on virtual time."""

@@ -1,0 +1,119 @@
+"""Generate the results in docs/internals/real-servers.md from the recorded trials."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+
+from drillyard.drills import catalogue
+from tools.diagnosis_accuracy.verdicts import Outcome
+from tools.real_servers import healthy, plan, records
+from tools.real_servers.comparison import judge_agreement, pair_up, rank_correlation
+from tools.real_servers.records import EMULATED, SUITE, Play, Record
+
+NOT_RUN, NOT_MEASURED = "not run", "This has not been measured yet."
+
+
+def format_table(header: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
+    return "\n".join(f"| {' | '.join(row)} |" for row in (header, ["---"] * len(header), *rows))
+
+
+def format_outcome(record: Record | None) -> str:
+    if record is None:
+        return NOT_RUN
+    if record.is_as_expected:
+        return "failed, as it should" if record.play is Play.TRAP else "passed"
+    return "**a command failed**" if record.has_passed and record.play is Play.RUNBOOK else f"**{record.result}**"
+
+
+def text() -> str:
+    recorded, parts = records.read_current(), []
+    virtual = [record for record in recorded if record.runtime == plan.VIRTUAL.runtime]
+    for servers, runtime in sorted({(one.servers, one.runtime) for one in recorded if one.servers != EMULATED}):
+        real = [record for record in recorded if (record.servers, record.runtime) == (servers, runtime)]
+        parts += [f"## {servers}", _format_provenance(real)]
+        parts += ["### Agreement", *_format_agreement(virtual, real), "### Ranking", *_format_ranking(virtual, real)]
+        parts += ["### Findings during incidents", *_format_findings(real)]
+        parts += ["### Findings on a healthy cluster", _format_healthy(healthy.read_runs(records.FILE).get(servers))]
+    refusals = ((_link(name), plan.explain_refusal(name, plan.REAL_SERVERS)) for name in catalogue.names(SUITE))
+    parts += [
+        "## Drills that refuse real servers",
+        format_table(["Drill", "Reason"], (row for row in refusals if row[1])),
+    ]
+    return "\n\n".join(parts) + "\n"
+
+
+def _link(drill: str) -> str:
+    return f"[{drill}](../reference/runbook/{drill}.md)"
+
+
+def _format_provenance(real: Sequence[Record]) -> str:
+    days = " to ".join(sorted({min(record.date for record in real), max(record.date for record in real)}))
+    return (
+        f"{len(real)} trials were recorded on the `{real[0].runtime}` runtime ({days}). "
+        f"Void attempts that were repeated: {sum(record.attempts - 1 for record in real)}."
+    )
+
+
+def _format_agreement(virtual: Sequence[Record], real: Sequence[Record]) -> Iterator[str]:
+    names = [name for name in catalogue.names(SUITE) if plan.accepts(name, plan.REAL_SERVERS)]
+    agrees, by_trial = judge_agreement(virtual, real), {(record.drill, record.play): record for record in real}
+    followed = [record.is_as_expected for record in real if record.play is Play.RUNBOOK]
+    yield (
+        f"Of the {len(names)} drills that accept real servers, {len(agrees)} have been compared, and "
+        f"**{sum(agrees.values())} agree** with virtual time. Runbook pages followed: {len(followed)}, of which "
+        f"{sum(followed)} passed."
+    )
+    plays = (*plan.AGREEMENT, Play.RUNBOOK)
+    rows = ([_link(name), *(format_outcome(by_trial.get((name, play))) for play in plays)] for name in names)
+    yield format_table(["Drill", "Solution", "First trap", "Runbook page"], rows)
+    yield from _format_reasons(record for record in real if record.play in plays)
+
+
+def _format_reasons(trials: Iterable[Record]) -> Iterator[str]:
+    unexpected = (record for record in trials if not record.is_as_expected and record.reasons)
+    if lines := [f"{one.drill}, {one.play}, {one.runtime}: {one.reasons[0]}" for one in unexpected]:
+        yield "The trials that did not end as expected gave these reasons:"
+        yield "\n".join(["```text", *lines, "```"])
+
+
+def _format_ranking(virtual: Sequence[Record], real: Sequence[Record]) -> Iterator[str]:
+    if not (pairs := pair_up(virtual, real, plan.RANKING)):
+        yield NOT_MEASURED
+        return
+    scores = {(left.drill, left.play): (left.score, right.score) for left, right in pairs}
+    same, correlation = sum(left.result is right.result for left, right in pairs), rank_correlation([*scores.values()])
+    drills = sorted({drill for drill, _ in scores})
+    yield (
+        f"On {len(drills)} drills, pass and fail agree in **{same} of {len(pairs)}** trials ({same / len(pairs):.0%}). "
+        f"The rank correlation of the scores is **{'undefined' if correlation is None else f'{correlation:.2f}'}**. "
+        "Each cell shows the score on virtual time, and then on real servers."
+    )
+    cells = {trial: f"{left:.2f} / {right:.2f}" for trial, (left, right) in scores.items()}
+    rows = ([_link(drill), *(cells.get((drill, play), NOT_RUN) for play in plan.RANKING)] for drill in drills)
+    yield format_table(["Drill", "`expert`", "One minute late", "Three minutes late"], rows)
+    yield from _format_reasons(record for pair in pairs for record in pair)
+
+
+def _format_findings(real: Sequence[Record]) -> Iterator[str]:
+    if not (surveyed := [record for record in real if record.diagnosis]):
+        yield NOT_MEASURED
+        return
+    counts = Counter(record.diagnosis for record in surveyed)
+    yield (
+        f"The findings name the true cause in **{counts[Outcome.CAUSE]} of {len(surveyed)}** incidents, and only a "
+        f"symptom in {counts[Outcome.SYMPTOM]}. They are wrong in {counts[Outcome.WRONG]}."
+    )
+    rows = ([_link(one.drill), one.diagnosis, ", ".join(f"`{text}`" for text in one.findings)] for one in surveyed)
+    yield format_table(["Drill", "Outcome", "Findings"], rows)
+
+
+def _format_healthy(run: healthy.HealthyRun | None) -> str:
+    if run is None:
+        return NOT_MEASURED
+    found = ", ".join(f"`{finding}`" for finding in run.findings) or "**no finding**"
+    frozen = ", ".join(f"`{cause}`" for cause in run.frozen_store) or "nothing"
+    return (
+        f"During {run.minutes:g} minutes at {run.operations_per_s:g} transactions per second, {run.surveys} surveys "
+        f"gave {found}. After a store was frozen, the attachment reported {frozen}."
+    )

@@ -1,0 +1,1 @@
+"""The runbook: its generated parts, and the code that runs its commands."""
