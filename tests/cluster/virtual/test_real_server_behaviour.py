@@ -4,6 +4,7 @@ import asyncio
 from dataclasses import replace
 
 from drillyard.drills.trial.setup import KEYSPACE_SPLIT_KEYS
+from drillyard.drills.trial.state_reader import StateReader
 from drillyard.model.topology import Role, Topology
 from tests.support.pd_steps import leader
 
@@ -62,5 +63,17 @@ def test_a_slow_save_holds_back_only_the_physical_part_of_timestamps(virtual_clu
                 stamps.append((await asyncio.wait_for(client.begin(), 0.2)).start_ts)
         assert stamps == sorted(set(stamps))
         assert len({stamp >> 18 for stamp in stamps}) < 30
+
+    virtual_cluster(steps)
+
+
+def test_pd_setting_its_first_cluster_version_is_not_the_operators_change(virtual_cluster):
+    async def steps(cluster):
+        reader, seen = StateReader(cluster), []
+        for version in ("0.0.0", "8.1.0", "0.0.0", "8.1.0"):
+            await cluster.pd.request("POST", "/config/cluster-version", {"cluster-version": version})
+            changes = await reader.read_changes(is_whole=True)
+            seen.append(changes and changes.now.get("config.cluster-version"))
+        assert seen == [None, None, "0.0.0", "8.1.0"]
 
     virtual_cluster(steps)

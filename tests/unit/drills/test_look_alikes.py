@@ -19,6 +19,7 @@ NEEDED_BY_THE_FAULT = {
     ("far-pd-leader", "workload"): "only transactions wait for PD",
     ("hot-region", "workload"): "the write quota applies to transactions",
     ("weight-left-on", "workload"): "the write quota applies to transactions",
+    ("write-stall", "workload"): "flow control applies to transactions",
     ("merge-left-off", "workload"): "only scans suffer from small regions",
 }
 

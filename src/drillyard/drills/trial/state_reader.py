@@ -74,6 +74,7 @@ _PD_MEMBER_SETTINGS = {  # settings that each PD member has for itself: name in 
     "tick-interval": "TickInterval",
     "election-interval": "ElectionInterval",
 }
+_CLUSTER_VERSION, _NO_VERSION = "config.cluster-version", "0.0.0"
 _BALANCERS = {"balance-leader-scheduler", "balance-hot-region-scheduler"}  # schedulers with tunable settings
 _CHECKERS = ("learner", "replica", "rule", "split", "merge", "joint-state")
 # Keys that the grader needs even if they never change.
@@ -93,6 +94,7 @@ class StateReader:
         self._parts: dict[str, Part] = {}
         self._names: dict[int, str] = {}  # store ID -> member name
         self._store_configs: dict[str, tuple[bytes, Part]] = {}  # member name -> its last response, and the result
+        self._has_cluster_version = False
         self._reading = asyncio.Lock()
 
     async def read_changes(self, *, is_whole: bool = False, by_drill: bool = False) -> StateEvent | None:
@@ -261,10 +263,17 @@ class StateReader:
         config = await self._cluster.pd.config()
         settings = dict(_flatten({name: config[name] for name in _SECTIONS if name in config}))
         found = {f"config.{key}": value for key, value in settings.items() if not key.startswith(_PD_MANAGED_SETTINGS)}
+        self._ignore_first_cluster_version(found.get(_CLUSTER_VERSION, _NO_VERSION))
         for store_id, limits in (config["schedule"].get("store-limit") or {}).items():
             if int(store_id) in self._names:
                 found[f"store.{self.store_name(int(store_id))}.limit"] = _to_state_value(limits)
         return found
+
+    def _ignore_first_cluster_version(self, version: str) -> None:
+        """Real PD can report no version long after the stores have started. Setting it is then PD's own change."""
+        if version != _NO_VERSION and not self._has_cluster_version:
+            self._has_cluster_version = True
+            self._parts.get("config", {})[_CLUSTER_VERSION] = version
 
     async def _read_temporary_settings(self) -> Part:
         return {f"temporary.{name}": value for name, value in (await self._cluster.temporary_settings()).items()}
