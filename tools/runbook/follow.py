@@ -107,7 +107,7 @@ class PageFollower:
                 self._session.ask_consent(name, self._parse_pairs(arguments), step.location)
             elif marker == "action":
                 result = await self._session.call(name, self._parse_pairs(arguments), step.location)
-                if result.outcome is not Outcome.DONE:
+                if result.outcome is not Outcome.DONE and not step.marked("may fail"):
                     raise StepFailed(f"{step.location}: {call}: {result.why}")
 
     async def _run_until_as_expected(self, step: Step) -> None:
