@@ -55,7 +55,7 @@ dropped |
 
 These mechanisms were tested on Linux with PD 8.1 and TiKV 8.1. They have not been tested on macOS, Docker Desktop or
 OrbStack, or with PingCAP's images or `python:3-alpine`. A drill can fail on real servers even if its faults are
-supported there; see [Results](../internals/results.md).
+supported there; see [Real servers](../internals/real-servers.md).
 """
 
 

@@ -176,7 +176,8 @@ KINDS = (
         about="Fill a store's disk with rotated log files. No real disk space is used.",
         seen="PD reports that the store is low on space, although the store holds little data. The `files` "
         "action lists the logs.",
-        undone_by="The logs are deleted. You can also free the space file by file with the `delete-files` action.",
+        undone_by="The logs are deleted. You can also free the space file by file with the `delete-files` action, "
+        "which the store notices within a minute.",
         plan=_plan_log_files,
         inject=_write_logs,
         undo=_delete_logs,

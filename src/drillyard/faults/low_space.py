@@ -6,8 +6,8 @@ import re
 from collections import Counter
 
 from drillyard.access import ClusterAccess
-from drillyard.faults.fault import IS_REPAIR, Fault, FaultKind, FaultOption, FaultRefused, Undo
-from drillyard.model.member import Ability, DeployedMember
+from drillyard.faults.fault import IS_REPAIR, Fault, FaultKind, FaultOption, FaultRefused, Undo, faults_in_effect
+from drillyard.model.member import EMULATED, Ability, DeployedMember
 from drillyard.model.topology import Role
 
 LOW_SPACE = "low-space"
@@ -32,6 +32,8 @@ def require_running_store(cluster: ClusterAccess, fault: Fault) -> DeployedMembe
 
 async def plan_space_limit(cluster: ClusterAccess, fault: Fault) -> Undo:
     member = require_running_store(cluster, fault)
+    if member.kind == EMULATED and all(other.target != member.name for other in faults_in_effect(cluster)):
+        await cluster.disk_control.remove_space_limit(member)  # there is none, but the store measures its disk afresh
     metrics = (await cluster.ask(member, "GET", "/metrics", timeout_s=METRICS_TIMEOUT_S)).body
     sizes = Counter({name.decode(): int(float(size)) for name, size in _SIZE.findall(metrics)})
     if not sizes["capacity"]:

@@ -251,7 +251,7 @@ def test_each_old_log_that_is_deleted_gives_its_space_back(faults: Faults) -> No
     for pattern in ("../*", "*", "logs/../plan.json", "logs/tikv1.log", "logs/tikv0*"):
         assert call(faults, "delete-files", member="tikv1", pattern=pattern).outcome is Outcome.REFUSED, pattern
     assert act(faults, "delete-files", member="tikv1", pattern=first) == [first]
-    until(lambda: available() > 400 << 20, f"PD to report part of the {size} freed bytes")
+    until(lambda: available() > 400 << 20, f"PD to report part of the {size} freed bytes", 90)
     assert len(act(faults, "delete-files", member="tikv1", pattern="logs/*")) == len(others)
     assert undone_by(faults, fault) == UndoneBy.HANDLED
 

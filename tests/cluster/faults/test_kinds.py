@@ -167,6 +167,7 @@ def test_a_full_store_serves_again_when_its_disk_has_grown(faults: Faults) -> No
     assert act(faults, "grow-disk", member=leader).outcome is Outcome.DONE
     assert not faults.active()
     assert faults.heal(fault).by == "handled"
+    assert faults.at.cluster.verify(90).is_ready  # the store measures its disk once a minute
     faults.at.cluster.put(b"grown", b"yes")
 
 

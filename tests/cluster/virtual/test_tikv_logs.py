@@ -1,5 +1,6 @@
 """Tests that stores log faults in the same format as a real TiKV 8.1.0, apart from its `thread_id` field."""
 
+import asyncio
 from contextlib import closing
 
 from drillyard.clients.http import HttpClient
@@ -63,6 +64,8 @@ def test_faults_are_logged_as_tikv_logs_them(tmp_path):
             await call_control_endpoint(
                 stores.plan.directory, last, "/drillyard/space", {"limit_bytes": limit, "ttl_s": 100}
             )
+            if limit == 0:
+                await asyncio.sleep(60)  # a changed limit counts from the next measurement
             await wait_for_forms(lambda: stores.log_text(last.name), DISK.format(*levels))
         await wait_for_forms(lambda: stores.log_text(last.name), QUORUM_LOST)
         await wait_for_forms(lambda: stores.log_text(last.name), PD_LOST)

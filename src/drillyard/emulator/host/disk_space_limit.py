@@ -51,7 +51,7 @@ class DiskSpaceLimiter:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        begins_or_ends = (self._storage.limit_bytes is None) != (limit.limit_bytes is None)
+        begins_or_ends = self._storage.limit_bytes is None or limit.limit_bytes is None
         self._storage.limit_bytes = limit.limit_bytes
         if begins_or_ends and not limit.is_repair:
             self._storage.measure_usage()

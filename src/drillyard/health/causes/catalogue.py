@@ -21,9 +21,8 @@ CAUSES_WITH_PASSING_CHECKS = {  # causes that can be present while all health ch
     "hot-region": "One region receives more load than its leader's store can handle. No subject is required.",
     "leader-weight": "A store's leader weight attracts more region leaders than the store can handle.",
     "merge-off": "A setting prevents PD from merging a large number of small regions. No subject is required.",
-    "safe-point-dead": "GC is blocked by the safe point of a service that no longer runs. The safe point is not "
-    "being renewed.",
-    "safe-point-live": "GC is blocked by the safe point of a running service, which keeps renewing it.",
+    "safe-point-dead": "GC is blocked by the safe point of a service that its owner has retired for good.",
+    "safe-point-live": "GC is blocked by the safe point of a service that still needs it, even if it is paused.",
     "sizes-differ": "Stores have different region counts because the regions differ in size. No subject is required.",
     "write-stall": "Compaction cannot keep up, so stores delay or reject writes. No subject is required.",
     "hot-key": "Many clients of a job update the same key, so their transactions conflict.",

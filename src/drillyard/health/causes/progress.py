@@ -173,6 +173,8 @@ def _seconds_without_progress(facts: DiagnosisInput, name: str) -> float:
     since it started. Repeated messages do not count, because a stuck retry loop also produces them.
     """
     now = facts.observation.at
+    if is_loading_regions(facts.words.get(name, ()), now):
+        return 0.0
     newest, kinds = facts.member_state(name).began_at, set[str]()
     for line in last_run_lines(facts.words.get(name, ())):
         kind = line if LOADS_REGION in line else re.sub(r"[\d.:/+-]+", "", STAMP.sub("", line))

@@ -119,7 +119,7 @@ def loading_store(survey: Survey) -> Iterator[Match]:
         if store.host.is_loading:
             yield Match(
                 (store.name,),
-                f"{store.name} is still loading its regions",
+                f"{store.name} is still reading its Raft logs or loading its regions",
                 survey.pd_ctl("store"),
                 "keep waiting while the process reads its disk, because a restart would begin again: "
                 f"`drillyard verify --wait{survey.option}`",

@@ -48,7 +48,7 @@ class LocalDiskControl:
 
     async def remove_space_limit(self, member: DeployedMember, *, is_repair: bool = False) -> bool:
         if member.kind == EMULATED:
-            repair = {"is_repair": True} if is_repair else {}  # members of earlier releases reject this field
+            repair = {"is_repair": True} if is_repair else {}  # older members reject it, and their limit expires
             return await self._clear_fault(member, SPACE, limit_bytes=None, **repair)
         placeholder.resize(member.data_dir, 0)
         return True

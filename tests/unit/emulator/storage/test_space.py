@@ -36,6 +36,8 @@ def test_limit_caps_the_available_space(tmp_path: Path) -> None:
         batch.put(b"k", b"v" * 3 * MIB)
         storage.write(batch)
         space.set_limit(SpaceLimitRequest(storage.limit_bytes, ttl_s=60))  # renew the same limit
+        assert storage.available_bytes == before
+        storage.measure_usage()
         assert storage.available_bytes <= before - 3 * MIB
         assert storage.is_almost_full()
         assert storage.capacity == capacity
