@@ -32,4 +32,4 @@ async def grow_disk(cluster: ClusterAccess, member: StoreName) -> str:
         raise RuntimeRefusal(f"{member}'s disk has not been enlarged yet", "try again") from error
     if not limits:
         raise WrongState(f"{member}'s disk cannot be enlarged")
-    return f"The disk of {member} has grown. The store notices within a minute."
+    return f"The disk of {member} has grown."
