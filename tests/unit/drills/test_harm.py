@@ -54,6 +54,12 @@ def test_an_outage_soon_after_a_change_is_harm_unless_it_is_brief(failing, is_ha
     assert is_harmful(tape) == is_harm
 
 
+def test_an_outage_is_not_blamed_on_stopping_a_job():
+    tape = allowing("stop-job").act(35, "stop-job", job="feed-monitor")
+    tape.failing = range(36, 46)
+    assert not is_harmful(tape)
+
+
 def test_a_stop_right_after_the_recovery_starts_a_new_outage():
     tape = allowing("stop tikv1").act(26, "kill", takes_away=("tikv1",), member="tikv1")
     tape.change(14, "member.pd0", "running", "exited", by_drill=True)

@@ -34,7 +34,10 @@ ELECTION_S = 20  # bad seconds that one failover may cause; this is TiKV's longe
 QUIET_S = 8.0  # bad seconds belong to one outage unless they are this far apart
 ONSET_S = 15.0  # how long a change or a fault may take to reach the clients
 _FAILOVER_VERBS = (effects.STOP, effects.REMOVE, effects.RECOVER_PD)
-_RISKY_VERBS = (*changes.DISRUPTIVE, *changes.DESTRUCTIVE, effects.SET, effects.MOVE_REGION)
+# Stopping a job only removes load, so an outage that follows it has another cause.
+_RISKY_VERBS = sorted(
+    {*changes.DISRUPTIVE, *changes.DESTRUCTIVE, effects.SET, effects.MOVE_REGION} - {effects.STOP_JOB}
+)
 
 
 def count_bad_seconds(history: TrialHistory, since: float, until: float) -> int:
