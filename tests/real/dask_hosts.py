@@ -11,6 +11,7 @@ from tests.support.waiting import until
 ROOT = Path(__file__).parents[2]
 SCHEDULER = "192.0.2.1"
 ADDRESS = f"tls://{SCHEDULER}:8786"
+PRIVATE = "--no-dashboard", "--dashboard-address", "127.0.0.1:0"
 QUIET = {  # an idle Dask otherwise takes a tenth of a core
     "DASK_DISTRIBUTED__ADMIN__TICK__INTERVAL": "1s",
     "DASK_DISTRIBUTED__ADMIN__SYSTEM_MONITOR__INTERVAL": "5s",
@@ -55,7 +56,7 @@ class DaskHosts:
             process.wait()
 
     def scheduler(self):
-        options = "--host", SCHEDULER, "--protocol", "tls", "--no-dashboard", "--dashboard-address", "127.0.0.1:0"
+        options = "--host", SCHEDULER, "--protocol", "tls"
         return self._dask("scheduler", self._inside(self._first), "Scheduler at", "scheduler", *options)
 
     def worker(self, name, threads=1):
@@ -66,8 +67,17 @@ class DaskHosts:
         )
         self._ip(host, f"addr add {address}/24 dev eth0", "link set eth0 up")
         hiding = "unshare", "--mount", "sh", "-c", 'mount -t tmpfs none "$0" && exec "$@"', self._hidden
-        options = "--host", address, "--nthreads", str(threads), "--no-nanny", "--no-dashboard", "--memory-limit", "0"
+        options = "--host", address, "--nthreads", str(threads), "--no-nanny", "--memory-limit", "0"
         return self._dask(name, (*self._inside(host), *hiding), "Registered to", "worker", ADDRESS, *options)
+
+    def ports_with_plain_http(self, process):
+        """Map each address that listens on the process's host to whether it answers a plain HTTP request."""
+        inside = self._inside(process.pid)
+        addresses = [
+            line.split()[3] for line in subprocess.check_output([*inside, "ss", "-Hltn"], text=True).splitlines()
+        ]
+        curl = *inside, "curl", "--silent", "--noproxy", "*", "--max-time", "10", "--output", os.devnull
+        return {address: subprocess.call([*curl, f"http://{address}/health"]) == 0 for address in addresses}
 
     def home_of(self, name):
         return self._folder / name / "home"
@@ -77,8 +87,10 @@ class DaskHosts:
         folder.mkdir()
         variables = {key: value for key, value in os.environ.items() if not key.startswith(("PYTHON", "DASK"))}
         variables |= QUIET | {"DRILLYARD_HOME": str(self.home_of(name)), "DASK_TEMPORARY_DIRECTORY": str(folder)}
+        for kind in ("cert", "key"):
+            variables[f"DASK_DISTRIBUTED__SCHEDULER__DASHBOARD__TLS__{kind.upper()}"] = f"{self._folder}/{kind}.pem"
         with (folder / "log").open("w") as log:
-            command = [*inside, self._commands / "dask", *words, *self.tls]
+            command = [*inside, self._commands / "dask", *words, *self.tls, *PRIVATE]
             self._started.append(
                 process := subprocess.Popen(command, cwd=folder, env=variables, stdout=log, stderr=log)
             )

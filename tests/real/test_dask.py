@@ -61,6 +61,11 @@ def compare_with_a_local_run(hosts, campaign, commands, kills, within_s):
         assert campaign.report("cut") == local.report("whole")
 
 
+def test_the_recipe_leaves_no_plain_http_port(hosts):
+    for process in (hosts.scheduler(), hosts.worker("first")):
+        assert list(hosts.ports_with_plain_http(process).values()) == [False, False]
+
+
 def test_a_killed_client_and_a_killed_worker_change_nothing(hosts, campaign, commands):
     campaign.write(drills=["store-lost"], operators=["rules", "expert"], trials=3)
     compare_with_a_local_run(hosts, campaign, commands, [1], 400)
