@@ -44,7 +44,7 @@ services:
       --advertise-peer-urls=http://pd0:2380
       --initial-cluster=pd0=http://pd0:2380,pd1=http://pd1:2380,pd2=http://pd2:2380
     ports:
-      - "127.0.0.1:${PD_PORT:-2379}:2379"
+      - "127.0.0.1:${PD_PORT:-${PD_HOST_PORT:-2379}}:2379"
     volumes:
       - pd0-data:/data
     healthcheck:
@@ -113,8 +113,8 @@ services:
       --config=/etc/drillyard/config.toml
     depends_on: {pd0: {condition: service_healthy}, pd1: {condition: service_healthy}, pd2: {condition: service_healthy}}
     ports:
-      - "127.0.0.1:${TIKV_PORT:-20160}:20160"
-      - "127.0.0.1:${TIKV_STATUS_PORT:-20180}:20180"
+      - "127.0.0.1:${TIKV_PORT:-${TIKV_HOST_PORT:-20160}}:20160"
+      - "127.0.0.1:${TIKV_STATUS_PORT:-${TIKV_STATUS_HOST_PORT:-20180}}:20180"
     volumes:
       - tikv0-data:/data
     configs:

@@ -32,6 +32,7 @@ from plain_compose import (
     must,
 )
 
+from drillyard.api.options import ClusterOptions, render_compose
 from tests.support.shell import Shell
 from tests.support.waiting import until
 
@@ -104,6 +105,22 @@ def test_monitoring_is_added_on_loopback_and_changes_no_member() -> None:
     assert [port["host_ip"] for service in added for port in service["ports"]] == ["127.0.0.1"] * 2
     mounted = [volume["source"] for service in added for volume in service["volumes"] if volume["type"] == "bind"]
     assert [Path(folder).is_dir() for folder in mounted] == [True, True]
+
+
+def test_one_file_can_hold_monitoring_and_takes_other_port_variables(tmp_path):
+    file, variables = tmp_path / "compose.yaml", tmp_path / "ports.env"
+    file.write_text(render_compose(ClusterOptions(runtime="compose"), monitoring=True, net_admin=True))
+    names = "PD", "TIKV", "TIKV_STATUS", "PROM", "GRAFANA"
+    variables.write_text("".join(f"{name}_HOST_PORT={port}\n" for port, name in enumerate(names, 1)) + "PD_PORT=6\n")
+    command = "docker", "compose", "-f", file, "--env-file", variables, "config", "--format", "json"
+    parsed = json.loads(subprocess.check_output(command))
+    services = parsed["services"]
+    assert sorted(port["published"] for one in services.values() for port in one.get("ports", ())) == list("23456")
+    assert [services[name]["cap_add"] for name in SIX] == [["NET_ADMIN"]] * 6
+    mounts = [mount for name in ("prometheus", "grafana") for mount in services[name]["configs"]]
+    assert {parsed["configs"][mount["source"]]["content"].replace("$$", "$") for mount in mounts} == {
+        path.read_text() for path in MONITORING.with_suffix("").rglob("*.*")
+    }
 
 
 def test_by_hand_the_first_pd_answers_and_three_stores_are_up(cluster: Project) -> None:

@@ -136,12 +136,13 @@ def default_profile(runtime: str | None) -> Profile:
     return entry_named(runtime).profile
 
 
-def render_compose(wanted: ClusterOptions) -> str:
+def render_compose(wanted: ClusterOptions, *, monitoring: bool = False, net_admin: bool = False) -> str:
     """Render a Compose file. With default options, the result is subjects/tikv/docker-compose.yaml."""
+    from drillyard.monitoring.compose_services import monitoring_services
     from drillyard.runtimes.compose import compose_file
 
-    topology = wanted.request(DEFAULT_NAME).topology
-    return compose_file.render(topology or compose_file.default_topology())
+    topology = wanted.request(DEFAULT_NAME).topology or compose_file.default_topology()
+    return compose_file.render(topology, monitoring_services(topology) if monitoring else (), net_admin=net_admin)
 
 
 def render_kubernetes(wanted: ClusterOptions, name: str) -> str:

@@ -38,12 +38,13 @@ def scrape_config(
     watch_port: int | None = None,
     rules: str = "",
     secured: Mapping[str, ScrapeTls] | None = None,
+    instances: Mapping[str, str] | None = None,
 ) -> str:
     """Return a Prometheus configuration with the scrape jobs `pd` and `tikv`.
 
     Targets carry the labels that the upstream TiKV and PD dashboards expect. `watch_port` is the port of `drillyard
     watch --metrics`, and `rules` is the path to a rule file. `secured` maps each address that uses TLS to its TLS
-    settings.
+    settings. `instances` gives members an `instance` label other than the address that is scraped.
     """
     cluster = {"tidb_cluster": name}
     lines = [
@@ -56,14 +57,18 @@ def scrape_config(
         lines.append(f"rule_files: {json.dumps([rules])}")
     lines.append("scrape_configs:")
     for role, members in targets.items():
-        lines += _render_jobs(role, members, cluster, secured or {})
+        lines += _render_jobs(role, members, cluster, secured or {}, instances or {})
     if watch_port is not None:
         lines += [*_render_job_header("drillyard"), *_render_target(f"{LOOPBACK}:{watch_port}", cluster)]
     return "\n".join(lines) + "\n"
 
 
 def _render_jobs(
-    role: Role, members: Mapping[str, str], cluster: Mapping[str, str], secured: Mapping[str, ScrapeTls]
+    role: Role,
+    members: Mapping[str, str],
+    cluster: Mapping[str, str],
+    secured: Mapping[str, ScrapeTls],
+    instances: Mapping[str, str],
 ) -> list[str]:
     """Return the YAML lines for one role's scrape jobs.
 
@@ -75,9 +80,10 @@ def _render_jobs(
         tls = secured.get(address)
         if tls not in jobs:
             jobs[tls] = _render_job_header(f"{role.value}-{member}" if jobs else role.value, tls)
-        jobs[tls] += _render_target(
-            address, {"member": member, **cluster, **({"job": role.value} if len(jobs) > 1 else {})}
-        )
+        labels = {"member": member, **cluster}
+        labels |= {"job": role.value} if len(jobs) > 1 else {}
+        labels |= {"instance": instances[member]} if member in instances else {}
+        jobs[tls] += _render_target(address, labels)
     return [line for job in jobs.values() for line in job]
 
 

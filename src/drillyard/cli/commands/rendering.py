@@ -38,11 +38,15 @@ def render() -> None:
 
 @render.command("compose", examples=["render compose --tikv 5 > compose.yaml"])
 @shape_options
-def render_compose(**shape: Any) -> int:
+@option("--monitoring", help="Add Prometheus and Grafana, with their configuration in the same file.")
+@option("--net-admin", help="Give the members the NET_ADMIN capability, for faults made with tc or iptables.")
+def render_compose(monitoring: bool, net_admin: bool, **shape: Any) -> int:
     """Print a standalone Docker Compose file."""
     from drillyard.api.options import ClusterOptions, render_compose
 
-    return _print_rendered(lambda: render_compose(ClusterOptions(runtime="compose", **shape)))
+    return _print_rendered(
+        lambda: render_compose(ClusterOptions(runtime="compose", **shape), monitoring=monitoring, net_admin=net_admin)
+    )
 
 
 def _print_rendered(make: Callable[[], str]) -> int:

@@ -12,13 +12,12 @@ import math
 import re
 import shlex
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 from drillyard.errors import Misuse
 from drillyard.inputs.quantities import parse_bytes
 from drillyard.model.topology import (
     LOOPBACK,
-    Config,
     Member,
     Profile,
     Purpose,
@@ -47,6 +46,8 @@ PORT_VARIABLES: Mapping[tuple[Role, Purpose], str] = {  # apply to the first mem
     (Role.TIKV, Purpose.CLIENT): "TIKV_PORT",
     (Role.TIKV, Purpose.STATUS): "TIKV_STATUS_PORT",
 }
+# Other names for the port variables, as pikehouse/operator sets them. Ours take precedence.
+PORT_ALIASES = {name: name.replace("_PORT", "_HOST_PORT") for name in PORT_VARIABLES.values()}
 CONFIG_PATH = "/etc/drillyard/config.toml"
 STORE_UP_MARKER = "/dev/shm/store-was-up"  # noqa: S108 - a marker in the container, cleared on restart
 HEALTH_PATHS = {Role.PD: "/pd/api/v1/health", Role.TIKV: "/status"}
@@ -90,6 +91,16 @@ _HEADER = """\
 # A PD is healthy once a leader has been elected. A TiKV is healthy once it responds and PD has listed it as Up,
 # about 10 s after it starts. Run `drillyard verify` to check the whole cluster.
 """
+
+
+@dataclass(frozen=True, slots=True)
+class ExtraService:
+    """A service that is not a member. Its YAML `definition` ends with its volumes, which include NAME-data."""
+
+    name: str
+    definition: str
+    config_directory: str
+    files: Mapping[str, str]  # path in `config_directory` -> content
 
 
 def container_topology(asked: Topology) -> Topology:
@@ -150,21 +161,34 @@ def default_variables(topology: Topology) -> dict[str, str]:
     return {**DEFAULTS, TIKV_OPEN_FILES: str(max(int(DEFAULTS[TIKV_OPEN_FILES]), open_files_needed(topology)))}
 
 
-def render(asked: Topology) -> str:
-    """Return the Compose file for a topology. The ports in `asked` are the ports to publish on the host."""
+def render(asked: Topology, extras: Sequence[ExtraService] = (), *, net_admin: bool = False) -> str:
+    """Return the Compose file for a topology. The ports in `asked` are the ports to publish on the host.
+
+    With `net_admin`, tools such as `tc` and `iptables` may change the network inside the members' containers.
+    """
     topology = container_topology(asked)
     ports = published_ports(asked)
     count = {role: len(topology.of_role(role)) for role in Role}
     limits = {role: parse_bytes(DEFAULTS[MEMORY_VARIABLES[role]]) for role in Role}
     total = sum(limits[role] * count[role] for role in Role) / (1 << 30)
     parts = [_HEADER.format(pd=count[Role.PD], tikv=count[Role.TIKV], total=f"{total:g} GiB"), "services:"]
-    parts += ["\n".join(_render_service(topology, member, ports)) for member in topology.members]
-    parts.append("volumes:\n" + "\n".join(f"  {_yaml_key(f'{member.name}-data')}:" for member in topology.members))
-    configs = [(member, container_settings(topology, member)) for member in topology.members]
-    if any(config for _, config in configs):
-        parts.append(
-            "configs:\n" + "\n".join(_render_inline_config(member, config) for member, config in configs if config)
-        )
+    capabilities = ["    cap_add: [NET_ADMIN]"] if net_admin else []
+    parts += ["\n".join(_render_service(topology, member, ports) + capabilities) for member in topology.members]
+    parts += map(_render_extra_service, extras)
+    names = [member.name for member in topology.members]
+    for extra in extras:
+        if extra.name in names:
+            raise Misuse(f"a member is named {extra.name}, like the service that would be added", "rename the member")
+        names.append(extra.name)
+    parts.append("volumes:\n" + "\n".join(f"  {_yaml_key(f'{name}-data')}:" for name in names))
+    files = {
+        _yaml_key(f"{member.name}-config"): render_config(config)
+        for member in topology.members
+        if (config := container_settings(topology, member))
+    }
+    files |= {_config_name(extra, path): text for extra in extras for path, text in extra.files.items()}
+    if files:
+        parts.append("configs:\n" + "\n".join(_render_inline_config(name, text) for name, text in files.items()))
     return "\n".join([parts[0], parts[1], "\n\n".join(parts[2:])]) + "\n"
 
 
@@ -214,6 +238,18 @@ def _render_service(topology: Topology, member: Member, ports: Mapping[tuple[str
     return lines
 
 
+def _render_extra_service(service: ExtraService) -> str:
+    mounts = (
+        f"      - source: {_config_name(service, path)}\n        target: {service.config_directory}/{path}"
+        for path in service.files
+    )
+    return "\n".join((f"  {service.name}:", service.definition, "    configs:", *mounts))
+
+
+def _config_name(service: ExtraService, path: str) -> str:
+    return re.sub(r"\W", "-", f"{service.name}-{path}")
+
+
 def _health_test(topology: Topology, member: Member) -> list[str]:
     if member.role is Role.PD:
         return [f"      test: {json.dumps(['CMD-SHELL', health_check(Role.PD)])}"]
@@ -255,16 +291,15 @@ def health_check(role: Role) -> str:
     return f"{no_proxy}; if command -v curl >/dev/null; then {curl}; else {wget} {url} || {wget} {numeric}; fi"
 
 
-def _render_inline_config(member: Member, config: Config) -> str:
-    text = render_config(config)
-    lines = [f"  {_yaml_key(f'{member.name}-config')}:", "    content: |"]
+def _render_inline_config(name: str, text: str) -> str:
+    lines = [f"  {name}:", "    content: |"]
     return "\n".join(lines + [f"      {_escape_dollars(line)}".rstrip() for line in text.splitlines()])
 
 
 def _host_port(topology: Topology, name: str, purpose: Purpose, asked: int | None) -> str:
     variable = port_variable(topology, name, purpose)
     default = asked or PORTS[topology.member(name).role, purpose]
-    return f"${{{variable}:-{default}}}" if variable else str(default)
+    return f"${{{variable}:-${{{PORT_ALIASES[variable]}:-{default}}}}}" if variable else str(default)
 
 
 def _variable_with_default(topology: Topology, name: str) -> str:

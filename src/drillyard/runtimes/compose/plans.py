@@ -143,7 +143,8 @@ def resolve_variables(before: ComposePlan | None, images: ContainerImages) -> di
 def with_env_ports(asked: Topology) -> Topology:
     """Apply port variables such as PD_PORT from the environment, as plain `docker compose` would."""
     members = {member.name: member for member in asked.members}
-    for (role, purpose), variable in compose_file.PORT_VARIABLES.items():
+    for (role, purpose), name in compose_file.PORT_VARIABLES.items():
+        variable = name if os.environ.get(name) else compose_file.PORT_ALIASES[name]
         text = os.environ.get(variable)
         first = next(iter(asked.of_role(role)), None)
         if not text or first is None:

@@ -114,8 +114,11 @@ def test_only_the_first_pd_and_the_first_tikv_are_published_and_only_on_loopback
     services = section_entries(default(), "services")
     published = {name: field_lines(lines, "ports") for name, lines in services.items() if "ports:" in lines}
     assert published == {
-        "pd0": ['- "127.0.0.1:${PD_PORT:-2379}:2379"'],
-        "tikv0": ['- "127.0.0.1:${TIKV_PORT:-20160}:20160"', '- "127.0.0.1:${TIKV_STATUS_PORT:-20180}:20180"'],
+        "pd0": ['- "127.0.0.1:${PD_PORT:-${PD_HOST_PORT:-2379}}:2379"'],
+        "tikv0": [
+            '- "127.0.0.1:${TIKV_PORT:-${TIKV_HOST_PORT:-20160}}:20160"',
+            '- "127.0.0.1:${TIKV_STATUS_PORT:-${TIKV_STATUS_HOST_PORT:-20180}}:20180"',
+        ],
     }
 
 
@@ -198,10 +201,10 @@ def test_header_states_member_counts_and_memory() -> None:
 def test_requested_ports_become_variable_defaults() -> None:
     asked = parse_topology("[[pd]]\nclient-port = 12379\n[[tikv]]\nclient-port = 30160\nstatus-port = 30180\n")
     services = section_entries(compose_file.render(asked), "services")
-    assert field_lines(services["pd0"], "ports") == ['- "127.0.0.1:${PD_PORT:-12379}:2379"']
+    assert field_lines(services["pd0"], "ports") == ['- "127.0.0.1:${PD_PORT:-${PD_HOST_PORT:-12379}}:2379"']
     assert field_lines(services["tikv0"], "ports") == [
-        '- "127.0.0.1:${TIKV_PORT:-30160}:20160"',
-        '- "127.0.0.1:${TIKV_STATUS_PORT:-30180}:20180"',
+        '- "127.0.0.1:${TIKV_PORT:-${TIKV_HOST_PORT:-30160}}:20160"',
+        '- "127.0.0.1:${TIKV_STATUS_PORT:-${TIKV_STATUS_HOST_PORT:-30180}}:20180"',
     ]
 
 

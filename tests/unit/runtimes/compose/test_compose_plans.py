@@ -190,7 +190,7 @@ def test_plan_writes_compose_file_and_env_file(tmp_path: Path) -> None:
     plan = plan_in(tmp_path, published={**PUBLISHED, ("tikv1", Purpose.STATUS): 20181}, variables={"PD_IMAGE": "pd:x"})
     plan.write_file()
     text = plan.file.read_text()
-    assert '- "127.0.0.1:${PD_PORT:-12379}:2379"' in text
+    assert '- "127.0.0.1:${PD_PORT:-${PD_HOST_PORT:-12379}}:2379"' in text
     assert '- "127.0.0.1:20181:20180"' in text
     lines = (tmp_path / ".env").read_text().splitlines()
     assert dict(line.split("=", 1) for line in lines) == plan.environment
