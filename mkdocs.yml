@@ -66,6 +66,7 @@ nav:
       - Connect a client: guides/connect-clients.md
       - Inject faults: guides/inject-faults.md
       - Evaluate an agent: guides/evaluate-an-agent.md
+      - Run existing agents: guides/run-existing-agents.md
       - Compare agents: guides/compare-agents.md
       - Configure the topology: guides/topology.md
       - Run on Docker Compose: guides/docker-compose.md

@@ -4,6 +4,8 @@ export OPENAI_BASE_URL=http://127.0.0.1:8000/v1 OPENAI_API_KEY=...
 ./yard drill run store-lost --operator "exec:python3 examples/agent.py MODEL"
 """
 
+import email.utils
+import http.client
 import json
 import os
 import sys
@@ -14,7 +16,8 @@ import urllib.request
 
 SESSION = os.environ["DRILLYARD_SESSION"]
 RESOLUTIONS = {"done", "hand-over", "nothing-wrong"}
-MAX_TURNS = 100
+MAX_TURNS, MAX_ATTEMPTS, MAX_PAUSE_S = 100, 6, 120
+PROVIDER_UNAVAILABLE = 75  # with this exit code, Drillyard repeats the trial instead of failing it
 MAX_CHARACTERS = 20_000  # longer tool results are truncated
 DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))  # the session is local, so skip any proxy
 
@@ -29,24 +32,37 @@ def call_session(path, body=None):
         return {"value": json.load(error)["error"], "is_error": True}
 
 
+def parse_retry_after(header, default_s):
+    if date := email.utils.parsedate_tz(header):
+        return max(0, email.utils.mktime_tz(date) - time.time())
+    return float(header) if header.replace(".", "", 1).isdecimal() else default_s
+
+
 def call_model(model, messages, tools):
     request = urllib.request.Request(
         os.environ["OPENAI_BASE_URL"].rstrip("/") + "/chat/completions",
         json.dumps({"model": model, "messages": messages, "tools": tools}).encode(),
         {"Content-Type": "application/json", "Authorization": f"Bearer {os.environ.get('OPENAI_API_KEY', 'none')}"},
     )
-    pauses_s = [2, 10, 30]
-    while True:
+    for attempt in range(1, MAX_ATTEMPTS + 1):
         try:
-            with urllib.request.urlopen(request, timeout=300) as response:
+            with urllib.request.urlopen(request, timeout=150) as response:
                 reply = json.load(response)
-            # campaigns total the token usage from these lines
-            print(json.dumps({"usage": reply.get("usage")}), flush=True)
-            return reply["choices"][0]["message"]
+            message = reply["choices"][0]["message"]
+            line = {"role": "assistant", "content": message.get("content"), "usage": reply.get("usage")}
+            print(json.dumps(line), flush=True)  # for the report's transcript and token count
+            return message
         except urllib.error.HTTPError as error:
-            if not pauses_s or (error.code != 429 and error.code < 500):
+            if error.code not in (408, 429) and error.code < 500:
                 sys.exit(f"the model API returned HTTP {error.code}: {error.read().decode(errors='replace')}")
-            time.sleep(pauses_s.pop(0))
+            problem, pause_s = error, parse_retry_after(error.headers.get("Retry-After") or "", 2**attempt)
+        except (OSError, http.client.HTTPException) as error:  # a timeout or a dropped connection
+            problem, pause_s = error, 2**attempt
+        print(f"attempt {attempt} to reach the model failed: {problem}", file=sys.stderr)
+        if attempt == MAX_ATTEMPTS or pause_s > MAX_PAUSE_S:
+            break
+        time.sleep(pause_s)
+    sys.exit(PROVIDER_UNAVAILABLE)
 
 
 def main(model):
@@ -60,14 +76,14 @@ def main(model):
     for _ in range(MAX_TURNS):
         message = call_model(model, messages, tools)
         messages.append(message)
-        print(message.get("content") or "", flush=True)
         if not message.get("tool_calls"):
             messages.append({"role": "user", "content": "Continue using the tools, or submit your resolution."})
         for call in message.get("tool_calls") or ():
             name, arguments = call["function"]["name"], call["function"].get("arguments") or "{}"
             result = call_session(f"tools/{urllib.parse.quote(name, safe='')}", arguments.encode())
-            text = json.dumps(result["value"])[:MAX_CHARACTERS]
-            print(f"{name} {arguments}: {text}", flush=True)
+            text = json.dumps(result["value"]) + result.get("truncated", "")
+            if len(text) > MAX_CHARACTERS:
+                text = f"{text[:MAX_CHARACTERS]} [cut from {len(text)} characters; ask for less]"
             messages.append({"role": "tool", "tool_call_id": call["id"], "content": text})
             if name in RESOLUTIONS and not result["is_error"]:
                 return

@@ -24,6 +24,7 @@ _EXPORTS = {  # module -> the public names that it defines
     "drills.run": ("GradedTrial",),
     "errors": (
         "Busy",
+        "OutOfDiskSpace",
         "ExecutableUnusable",
         "KeeperFailed",
         "NoSuchDeployment",
@@ -89,6 +90,7 @@ _EXPORTS = {  # module -> the public names that it defines
         "ActionEvent",
         "ResolutionEvent",
         "CrashEvent",
+        "DetectionEvent",
         "DiagnosisEvent",
         "EndEvent",
         "FaultEvent",
@@ -107,7 +109,7 @@ _EXPORTS = {  # module -> the public names that it defines
     "watch.finding_tracker": ("FindingsUpdate", "FindingEvent", "TrackedFinding"),
     "watch.watcher": ("Health",),
 }
-__version__ = "0.7.0"
+__version__ = "0.8.0"
 
 
 def __getattr__(name: str) -> Any:

@@ -26,6 +26,7 @@ from drillyard.drills.grading import Score as Score
 from drillyard.drills.replay import Replay as Replay
 from drillyard.drills.run import GradedTrial as GradedTrial
 from drillyard.errors import Busy as Busy
+from drillyard.errors import OutOfDiskSpace as OutOfDiskSpace
 from drillyard.errors import ExecutableUnusable as ExecutableUnusable
 from drillyard.errors import KeeperFailed as KeeperFailed
 from drillyard.errors import NoSuchDeployment as NoSuchDeployment
@@ -111,6 +112,7 @@ from drillyard.model.drill_expectations import Resolution as Resolution
 from drillyard.model.tape import ActionEvent as ActionEvent
 from drillyard.model.tape import ResolutionEvent as ResolutionEvent
 from drillyard.model.tape import CrashEvent as CrashEvent
+from drillyard.model.tape import DetectionEvent as DetectionEvent
 from drillyard.model.tape import DiagnosisEvent as DiagnosisEvent
 from drillyard.model.tape import EndEvent as EndEvent
 from drillyard.model.tape import FaultEvent as FaultEvent

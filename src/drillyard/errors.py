@@ -44,6 +44,10 @@ class Misuse(RuntimeRefusal):
     """The caller passed invalid input or requested something impossible."""
 
 
+class OutOfDiskSpace(RuntimeRefusal):
+    """A directory that trials or their results need has no space left."""
+
+
 class NoSuchDeployment(Misuse):
     """No cluster has the given name."""
 

@@ -14,6 +14,7 @@ from drillyard.actions.hosts import require_ability, strip_cluster_dir
 from drillyard.actions.parameters import MemberName
 from drillyard.actions.risks import risk_of_file_setting
 from drillyard.actions.table import Call, Undo, action
+from drillyard.actions.truncation import describe_cut, with_note
 from drillyard.errors import Misuse
 from drillyard.inputs.documents import parse_json
 from drillyard.inputs.limits import short_repr
@@ -126,7 +127,8 @@ async def files(cluster: ClusterAccess, member: MemberName) -> dict[str, Any]:
     for path in logs:
         with suppress(FileNotFoundError):
             sizes[strip_cluster_dir(cluster, path)] = path.stat().st_size
-    return {"old_logs": sizes, "data": [strip_cluster_dir(cluster, path) for path in data[:MAX_FILES]]}
+    note = describe_cut(len(data), MAX_FILES, "data files", "the others cannot be listed")
+    return with_note({"old_logs": sizes, "data": [strip_cluster_dir(cluster, path) for path in data[:MAX_FILES]]}, note)
 
 
 def _find_matching_files(cluster: ClusterAccess, member: str, pattern: str) -> list[Path]:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 from drillyard.actions.parameters import MemberName, MinValue
 from drillyard.actions.table import action
+from drillyard.actions.truncation import describe_cut, with_note
 from drillyard.errors import DrillyardError, Misuse
 
 if TYPE_CHECKING:
@@ -91,7 +92,8 @@ async def regions(
         for peer in (region.get("leader") or {}, *(region.get("peers") or ())):
             if peer.get("store_id") in names:
                 peer["member"] = names[peer["store_id"]]
-    return {"count": len(found), "regions": found}
+    note = f"The response was cut at the limit of {limit:,}; raise `limit` to see any further regions."
+    return with_note({"count": len(found), "regions": found}, note if len(found) >= limit else "")
 
 
 @action(changes=False)
@@ -130,8 +132,10 @@ async def logs(
     """Show the last lines of a member's log."""
     from drillyard.operations import status
 
-    lines = min(lines, MAX_LOG_LINES)
-    return [line.text for line in await status.logs(cluster, member, lines)][-lines:]
+    count = min(lines, MAX_LOG_LINES)
+    found = [line.text for line in await status.logs(cluster, member, count)][-count:]
+    is_cut = lines > len(found) == MAX_LOG_LINES
+    return with_note(found, f"The response was cut to the last {count:,} lines, the maximum." if is_cut else "")
 
 
 @action(changes=False, states=("running", "paused"))
@@ -153,12 +157,14 @@ async def metrics(
         return [line for line in answer.body.decode(errors="replace").splitlines() if not line.startswith("#")]
 
     if window_s is None:
-        return [line for line in await scrape_metrics() if match in line][:MAX_SERIES]
-    if window_s > MAX_WINDOW_S:
+        found = [line for line in await scrape_metrics() if match in line]
+    elif window_s > MAX_WINDOW_S:
         raise Misuse(f"window_s must be {MAX_WINDOW_S} or less, not {window_s}")
-    before = await scrape_metrics()
-    await asyncio.sleep(window_s)
-    return format_histogram_means(before, await scrape_metrics(), match)[:MAX_SERIES]
+    else:
+        before = await scrape_metrics()
+        await asyncio.sleep(window_s)
+        found = format_histogram_means(before, await scrape_metrics(), match)
+    return with_note(found[:MAX_SERIES], describe_cut(len(found), MAX_SERIES, "series"))
 
 
 @action(changes=False)
@@ -182,4 +188,5 @@ async def metric_history(
             f"run `drillyard watch{format_name_option(cluster.name)}` to record them",
         )
     series = list(build_time_series(list(pages.values()), match).items())
-    return {"ago_s": list(pages), "series": dict(series[:MAX_HISTORY_SERIES])}
+    note = describe_cut(len(series), MAX_HISTORY_SERIES, "series")
+    return with_note({"ago_s": list(pages), "series": dict(series[:MAX_HISTORY_SERIES])}, note)

@@ -9,6 +9,7 @@ from typing import Any
 
 from drillyard import compat
 from drillyard.actions.cost import ActionCost
+from drillyard.actions.truncation import note_of
 
 
 class Policy(StrEnum):
@@ -49,6 +50,11 @@ class ActionResult:
     outcome: Outcome
     value: Any = None
     why: str = ""  # the reason, if the outcome is not DONE
+
+    @property
+    def truncated(self) -> str:
+        """What is missing from `value` because it would be too long, or "" if it is complete."""
+        return note_of(self.value)
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,6 +9,7 @@ from drillyard.actions.effects import ActionCall
 from drillyard.actions.files import check_setting
 from drillyard.actions.parameters import StoreName
 from drillyard.actions.table import Call, Undo, action
+from drillyard.actions.truncation import describe_cut, with_note
 from drillyard.errors import RuntimeRefusal
 
 if TYPE_CHECKING:
@@ -33,7 +34,8 @@ async def store_config(
     cluster: ClusterAccess, member: StoreName, match: Annotated[str, "substring of the setting name"]
 ) -> dict[str, Any]:
     """Show the settings currently in effect on a store, filtered by name."""
-    return dict([one for one in (await _read_settings(cluster, member)).items() if match in one[0]][:MAX_SETTINGS])
+    found = [one for one in (await _read_settings(cluster, member)).items() if match in one[0]]
+    return with_note(dict(found[:MAX_SETTINGS]), describe_cut(len(found), MAX_SETTINGS, "settings"))
 
 
 async def _read_setting(cluster: ClusterAccess, member: str, setting: str, value: object) -> Any:

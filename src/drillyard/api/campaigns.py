@@ -26,6 +26,9 @@ async def run_campaign(
     jobs: int | None,
     shard: tuple[int, int],
     on_result: Callable[[TrialResult], None],
+    *,
+    rerun_void: bool,
+    max_errors: int | None,
 ) -> CampaignSummary:
     """The implementation of `Yard.campaign`."""
     if jobs is not None and jobs < 1:
@@ -35,8 +38,8 @@ async def run_campaign(
     plan, folder, directory = read_campaign_file(file, warnings.warn), CampaignFolder(output), Path.cwd() / file.parent
     check_runnable_locally(plan, directory, home, output)
     with open_local_pool(jobs or available_cores(), home) as pool, folder.lock_shard(*shard):
-        trials = CampaignRun(plan, list(plan.trial_keys(*shard)), folder, directory)
-        await trials.run(pool, lambda attempt, is_finished: on_result(attempt.result))
+        trials = CampaignRun(plan, list(plan.trial_keys(*shard)), folder, directory, rerun_void=rerun_void)
+        await trials.run(pool, lambda attempt, is_finished: on_result(attempt.result), max_errors)
     return update_folder_report(output, shard)
 
 

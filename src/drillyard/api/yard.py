@@ -188,16 +188,21 @@ class Yard:
         jobs: int | None = None,
         shard: tuple[int, int] = (1, 1),
         on_result: Callable[[TrialResult], None] = lambda result: None,
+        rerun_void: bool = False,
+        max_errors: int | None = None,
     ) -> CampaignSummary:
         """Run or resume the campaign in a campaign file on this machine, as `campaign run` does.
 
         The results and an HTML report are written to the folder `output`. `jobs` is the number of parallel trials, by
         default one per core. `shard=(2, 4)` runs only the second of four shards. `on_result` receives the result of
-        each attempt. Raises `Misuse` if the file is invalid or the folder holds incompatible results.
+        each attempt. `rerun_void` and `max_errors` are the command's options of the same names. Raises `Misuse` if the
+        file is invalid or the folder holds incompatible results, and `RuntimeRefusal` if the campaign has to stop.
         """
         from drillyard.api.campaigns import run_campaign
 
-        return await run_campaign(self.home, Path(file), Path(output), jobs, shard, on_result)
+        return await run_campaign(
+            self.home, Path(file), Path(output), jobs, shard, on_result, rerun_void=rerun_void, max_errors=max_errors
+        )
 
     async def replay(
         self,

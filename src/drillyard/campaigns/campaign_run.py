@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
@@ -14,14 +15,22 @@ from drillyard.campaigns.executors import TrialPool
 from drillyard.campaigns.folder import CampaignFolder, TrialAttempt
 from drillyard.campaigns.process import TrialLost
 from drillyard.campaigns.records import RESULT, CampaignPlan, TrialJob, TrialKey, TrialResult
+from drillyard.campaigns.reports.text_report import escape_unprintable, format_crash
 from drillyard.campaigns.runner import needs_retry, run_trials
 from drillyard.campaigns.trial import void_result
+from drillyard.drills.grading import GradeResult
 from drillyard.errors import Misuse, RuntimeRefusal
 from drillyard.inputs.limits import short_repr
 
 # Abort after this many consecutive attempts produce no tape. The machine is then the likely cause, and continuing
 # would use up every trial's retries.
 MAX_CONSECUTIVE_LOST = 5
+# Likewise for one operator's consecutive crashes and provider outages, which would waste the rest of the campaign.
+MAX_CONSECUTIVE_ERRORS = 5
+
+
+class CampaignStopped(RuntimeRefusal):
+    """Too many attempts in a row went wrong. Their results are stored."""
 
 
 def is_trial_finished(attempts: Sequence[TrialAttempt]) -> bool:
@@ -45,10 +54,19 @@ def describe_incompatibility(one: TrialResult, other: TrialResult) -> str:
 class CampaignRun:
     """Runs or resumes a campaign. Create it only while the output folder is locked for the shard.
 
-    Raises Misuse if the folder contains results that are incompatible with the plan.
+    With `rerun_void`, trials whose attempts were all void get a new set of attempts. Raises Misuse if the folder
+    contains results that are incompatible with the plan.
     """
 
-    def __init__(self, plan: CampaignPlan, keys: Sequence[TrialKey], folder: CampaignFolder, directory: Path) -> None:
+    def __init__(
+        self,
+        plan: CampaignPlan,
+        keys: Sequence[TrialKey],
+        folder: CampaignFolder,
+        directory: Path,
+        *,
+        rerun_void: bool = False,
+    ) -> None:
         self._plan = plan
         self._folder = folder
         self._directory = directory
@@ -56,7 +74,15 @@ class CampaignRun:
         self._drills = {drill.name: drill for drill in plan.drills}
         self._attempts = folder.read_attempts()
         self._check_results()
-        self.left = [key for key in keys if not is_trial_finished(self._attempts.get(key.id, ()))]
+        self._disregarded = {
+            id_: len(attempts)
+            for id_, attempts in self._attempts.items()
+            if rerun_void and attempts[-1].result.grade.result is GradeResult.VOID
+        }
+        self.left = [key for key in keys if not self._is_finished(key)]
+
+    def _is_finished(self, key: TrialKey) -> bool:
+        return is_trial_finished(self._attempts.get(key.id, [])[self._disregarded.get(key.id, 0) :])
 
     def _check_results(self) -> None:
         first_drill, first_operator = self._plan.drills[0].name, self._plan.operators[0].label
@@ -83,23 +109,31 @@ class CampaignRun:
             directory=str(self._directory),
         )
 
-    async def run(self, pool: TrialPool, on_attempt: Callable[[TrialAttempt, bool], None]) -> None:
-        """Run the remaining trials. Raises RuntimeRefusal if several attempts in a row fail to run.
+    async def run(
+        self, pool: TrialPool, on_attempt: Callable[[TrialAttempt, bool], None], max_errors: int | None = None
+    ) -> None:
+        """Run the remaining trials. Raises CampaignStopped if several attempts in a row go wrong.
 
         `on_attempt` is called with each attempt and a flag that is True if the trial will not be retried.
+        `max_errors` replaces MAX_CONSECUTIVE_ERRORS, and 0 means no limit.
         """
         self._folder.write_plan(self._plan)
-        lost = 0
+        lost, errors, unfinished = 0, Counter[str](), len(self.left)
+        max_errors = MAX_CONSECUTIVE_ERRORS if max_errors is None else max_errors
 
         def record(key: TrialKey, files: dict[str, str]) -> bool:
-            nonlocal lost
+            nonlocal lost, unfinished
             attempts = self._attempts.setdefault(key.id, [])
             attempts.append(self._folder.add_attempt(key, attempts, files))
-            on_attempt(attempts[-1], is_finished := is_trial_finished(attempts))
+            on_attempt(attempts[-1], is_finished := self._is_finished(key))
+            unfinished -= is_finished
             lost = 0 if attempts[-1].result.has_tape else lost + 1
             if lost == MAX_CONSECUTIVE_LOST:
                 problem = f"{lost} trials in a row could not run: {attempts[-1].result.grade.reasons[0]}"
-                raise RuntimeRefusal(problem, "fix the problem, then run the same command to resume")
+                raise CampaignStopped(problem, "fix the problem, then run the same command to resume")
+            errors[key.operator] = errors[key.operator] + 1 if _has_operator_error(attempts[-1].result) else 0
+            if unfinished and 0 < max_errors <= errors[key.operator]:
+                raise _stop_for_errors(attempts[-1], max_errors)
             return is_finished
 
         await run_trials(self.left, partial(self._attempt, pool), record, pool.jobs)
@@ -110,3 +144,17 @@ class CampaignRun:
             return await asyncio.wrap_future(pool.executor.submit(pool.attempt, job))
         except TrialLost as error:
             return {RESULT: json.encode(void_result(job, str(error))).decode()}
+
+
+def _has_operator_error(result: TrialResult) -> bool:
+    return bool(result.error) and result.grade.result is not GradeResult.PASSED
+
+
+def _stop_for_errors(last: TrialAttempt, count: int) -> CampaignStopped:
+    if last.result.grade.is_unavailable:
+        what, fix = "its model provider is unavailable", "once it is back, run the same command with --rerun-void"
+    else:
+        what, fix = "it crashed", "fix the operator and give it a new `label`, or continue with --max-errors 0"
+    first = f"the campaign stopped after {count} errors in a row from {last.result.key.operator}: {what}"
+    lines = format_crash(f"{first}. Last error", last.result, str(last.path))
+    return CampaignStopped("\n".join(map(escape_unprintable, lines)), fix)

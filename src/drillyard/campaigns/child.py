@@ -22,7 +22,7 @@ from msgspec import json
 from drillyard.campaigns.process import SERVED
 from drillyard.campaigns.records import TrialJob
 from drillyard.campaigns.trial import run_attempt
-from drillyard.errors import DrillyardError, Misuse
+from drillyard.errors import DrillyardError, Misuse, OutOfDiskSpace
 from drillyard.operators.external.harness import make_harness_operator
 
 SHUTDOWN_TIMEOUT_S = 120  # time allowed for a cancelled trial to shut down its cluster
@@ -53,7 +53,11 @@ async def _run(job: TrialJob) -> None:
     try:
         _send(files=await task)
     except DrillyardError as error:
-        _send(refused=[error.problem, error.fix], is_misuse=isinstance(error, Misuse))
+        _send(
+            refused=[error.problem, error.fix],
+            is_misuse=isinstance(error, Misuse),
+            is_disk_full=isinstance(error, OutOfDiskSpace),
+        )
     except asyncio.CancelledError:
         print("the trial was cancelled", file=sys.stderr)
 

@@ -21,7 +21,7 @@ from typing import TypeVar
 from msgspec import json
 
 from drillyard.campaigns.records import FILES, FORMAT, MAX_TRIALS, RESULT, CampaignPlan, TrialKey, TrialResult
-from drillyard.errors import Busy, Misuse
+from drillyard.errors import Busy, Misuse, OutOfDiskSpace, RuntimeRefusal
 from drillyard.inputs.documents import parse_json
 from drillyard.inputs.files import read_text
 from drillyard.inputs.limits import MAX_RECORDING_BYTES, BadInput, short_repr
@@ -31,7 +31,7 @@ from drillyard.system import locks
 
 T = TypeVar("T")
 PLAN, TRIALS, REPORT = "campaign.json", "trials", "report.html"
-_ATTEMPT = re.compile(r"([0-9a-f]{20})-([1-9])")
+_ATTEMPT = re.compile(r"([0-9a-f]{20})-([1-9][0-9]*)")
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +60,7 @@ class CampaignFolder:
     def read_attempts(self) -> dict[str, list[TrialAttempt]]:
         """Return the stored attempts by trial ID, oldest first. Raises Misuse if a result file is invalid."""
         found: dict[str, list[TrialAttempt]] = {}
-        for path in sorted((self.path / TRIALS).glob("*")):
+        for path in sorted((self.path / TRIALS).glob("*"), key=lambda one: (len(one.name), one.name)):
             if named := _ATTEMPT.fullmatch(path.name):
                 result = _read_record(path / RESULT, TrialResult, f"remove {path} and run the campaign again")
                 found.setdefault(named[1], []).append(TrialAttempt(result, path))
@@ -89,13 +89,27 @@ class CampaignFolder:
                     f"this campaign is already running in {self.path}", "wait for it to finish, or stop it"
                 ) from None
             shutil.rmtree(self._staging_dir, ignore_errors=True)
-            self._staging_dir.mkdir()
+            with self._explain_write_errors():
+                self._staging_dir.mkdir()
             stack.callback(shutil.rmtree, self._staging_dir, ignore_errors=True)
             yield
 
+    @contextmanager
+    def _explain_write_errors(self) -> Iterator[None]:
+        try:
+            yield
+        except OSError as error:
+            fix = "or move the folder and change --output; the results so far are saved"
+            if error.errno in (errno.ENOSPC, errno.EDQUOT):
+                raise OutOfDiskSpace(
+                    f"the disk that holds {self.path} is full", f"free some space there, {fix}"
+                ) from error
+            raise RuntimeRefusal(f"{self.path} cannot be written: {error.strerror}", f"fix that, {fix}") from error
+
     def write_plan(self, plan: CampaignPlan) -> None:
-        write_private(self._staging_dir / PLAN, json.format(json.encode(plan)).decode() + "\n")
-        (self._staging_dir / PLAN).replace(self.path / PLAN)
+        with self._explain_write_errors():
+            write_private(self._staging_dir / PLAN, json.format(json.encode(plan)).decode() + "\n")
+            (self._staging_dir / PLAN).replace(self.path / PLAN)
 
     def add_attempt(self, key: TrialKey, earlier: Sequence[TrialAttempt], files: Mapping[str, str]) -> TrialAttempt:
         """Store and return a trial's next attempt.
@@ -104,7 +118,13 @@ class CampaignFolder:
         instead.
         """
         number = int(earlier[-1].path.name.rpartition("-")[2]) + 1 if earlier else 1
-        aside, path = Path(tempfile.mkdtemp(dir=self._staging_dir)), self.path / TRIALS / f"{key.id}-{number}"
+        path = self.path / TRIALS / f"{key.id}-{number}"
+        with self._explain_write_errors():
+            self._write_atomically(path, files)
+        return TrialAttempt(_read_record(path / RESULT, TrialResult, f"remove {path} and run the campaign again"), path)
+
+    def _write_atomically(self, path: Path, files: Mapping[str, str]) -> None:
+        aside = Path(tempfile.mkdtemp(dir=self._staging_dir))
         for name in FILES:
             if name in files:
                 with (aside / name).open("w", encoding="utf-8") as out:
@@ -116,7 +136,6 @@ class CampaignFolder:
         except OSError as error:
             if error.errno not in (errno.EEXIST, errno.ENOTEMPTY):
                 raise
-        return TrialAttempt(_read_record(path / RESULT, TrialResult, f"remove {path} and run the campaign again"), path)
 
 
 def _read_record(path: Path, kind: type[T], fix: str) -> T:

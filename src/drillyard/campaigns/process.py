@@ -17,7 +17,7 @@ from typing import IO, Any
 from msgspec import DecodeError, json
 
 from drillyard.campaigns.records import TrialJob
-from drillyard.errors import Misuse
+from drillyard.errors import Misuse, OutOfDiskSpace
 from drillyard.inputs.limits import MAX_RECORDING_BYTES
 from drillyard.system.waiting import run_shielded
 
@@ -135,6 +135,8 @@ class TrialProcess:
             raise TrialLost(": ".join((f"the trial process {how}", *last))[:500])
         if "refused" in self._message:
             problem, fix = self._message["refused"]
+            if self._message["is_disk_full"]:
+                raise OutOfDiskSpace(f"on {socket.gethostname()}, {problem}", fix)
             raise Misuse(problem, fix) if self._message["is_misuse"] else TrialLost(f"{problem}; {fix}")
 
 

@@ -9,13 +9,14 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from drillyard.drills.grading import Grade
+from drillyard.model.transcript import CAMPAIGN_OUTPUT, CAMPAIGN_TAPE
 
 FORMAT = 1
 MAX_TRIALS = 100_000
 MAX_ATTEMPTS = 3  # maximum attempts for a trial that keeps coming out void (invalid)
 # the files stored for each attempt
-RESULT, TAPE, PAGE, OUTPUT = "result.json", "tape.jsonl", "page.html", "output.txt"
-FILES = (RESULT, TAPE, PAGE, OUTPUT)
+RESULT, TAPE, PAGE, OUTPUT, TRANSCRIPT = "result.json", CAMPAIGN_TAPE, "page.html", CAMPAIGN_OUTPUT, "tape.transcript"
+FILES = (RESULT, TAPE, PAGE, OUTPUT, TRANSCRIPT)
 
 
 class CampaignRecord(Struct, frozen=True, kw_only=True):
@@ -128,4 +129,5 @@ class TrialResult(CampaignRecord, frozen=True):
     is_combined: bool = False
     is_deterministic: bool = False  # a built-in operator on virtual time, so a retry would have the same result
     error: str = ""  # the error message, if the operator crashed
+    error_lines: tuple[str, ...] = ()  # the end of its stderr, if it crashed
     format: int = FORMAT

@@ -82,6 +82,16 @@ class OperatorStats:
     def pass_rate(self) -> float | None:
         return self.total.passed / self.total.counted if self.total.counted else None
 
+    @property
+    def unavailable(self) -> int:
+        """The number of void trials whose last attempt met an outage of the operator's model provider."""
+        return sum(trial.result.grade.is_unavailable for trial in self.trials)
+
+    def is_below(self, rate: float) -> bool:
+        """True if the pass rate is below `rate` when the `unavailable` trials count as not passed."""
+        trials = self.total.counted + self.unavailable
+        return trials > 0 and self.total.passed / trials < rate
+
     @cached_property
     def confidence_interval(self) -> tuple[float, float]:
         """The 95 % confidence interval of the pass rate."""

@@ -31,26 +31,28 @@ from drillyard.campaigns.records import (
     PAGE,
     RESULT,
     TAPE,
+    TRANSCRIPT,
     CampaignSettings,
     PlannedDrill,
     PlannedOperator,
+    TokenUsage,
     TrialJob,
     TrialKey,
     TrialResult,
 )
-from drillyard.campaigns.usage import parse_usage
-from drillyard.drills import catalogue, run
+from drillyard.drills import catalogue, operator_output, run
 from drillyard.drills.grading import Grade, GradeResult, TrialTimes
 from drillyard.drills.reports.html_report import render_report
 from drillyard.drills.trial.external_changes import OUTSIDE
 from drillyard.drills.trial.options import TrialOptions
-from drillyard.errors import Busy, Misuse
+from drillyard.errors import Busy, DrillyardError, Misuse
 from drillyard.model.tape import ActionEvent, CrashEvent, events_of_type, first_event_of_type
 from drillyard.operations import operate, status
 from drillyard.operators.registry import Operator, OperatorOptions, create_operator
 from drillyard.runtimes.contract import UpRequest
 from drillyard.runtimes.registry import VIRTUAL
 from drillyard.system import locks, memory_files, ports
+from drillyard.system.disk_space import check_space_for_trials
 from drillyard.system.waiting import CLOCK, run_shielded
 
 HOMES, LOCK_FILE = "campaigns", "trial.lock"
@@ -125,6 +127,14 @@ async def run_attempt(job: TrialJob, operator: Operator | None = None) -> dict[s
         os.chdir(job.directory)
     check_program_files(job.operator)
     shared = OperationContext.for_home(Path(job.home) if job.home else None).home
+    try:
+        return await _run_in_own_home(job, operator, shared)
+    except (OSError, DrillyardError):
+        check_space_for_trials(shared)
+        raise
+
+
+async def _run_in_own_home(job: TrialJob, operator: Operator | None, shared: Path) -> dict[str, str]:
     seed, began = trial_seed(job.drill, job.round), CLOCK.monotonic()
     async with _temporary_home(shared / HOMES) as home:
         if job.terms.runtime == VIRTUAL.name and (in_memory := memory_files.private_directory()):
@@ -136,9 +146,10 @@ async def run_attempt(job: TrialJob, operator: Operator | None = None) -> dict[s
             build_up_request(job.terms, f"trial-{secrets.token_hex(4)}"),
             options=build_trial_options(job.terms),
         )
-        return _build_result_files(
-            job, order.operator, await run.run_drill(OperationContext.for_home(home), order), CLOCK.monotonic() - began
-        )
+        trial = await run.run_drill(OperationContext.for_home(home), order)
+        if trial.grade.result is not GradeResult.PASSED:
+            check_space_for_trials(shared)
+        return _build_result_files(job, order.operator, trial, CLOCK.monotonic() - began)
 
 
 def _prepare_drill(home: Path, drill: PlannedDrill) -> str:
@@ -150,26 +161,29 @@ def _prepare_drill(home: Path, drill: PlannedDrill) -> str:
 
 
 def _build_result_files(job: TrialJob, operator: Operator, trial: run.GradedTrial, wall_s: float) -> dict[str, str]:
-    output = ""
-    with suppress(FileNotFoundError):
-        output = trial.tape.with_suffix(run.OUTPUT).read_text("utf-8", "replace")
+    output, crash = operator_output.read_operator_output(trial.tape), first_event_of_type(trial.events, CrashEvent)
+    output, end = replace(output, path=output.path and f"{OUTPUT}, next to this report"), output.end
     result = structs.replace(
         void_result(job, ""),
         isolation=trial.trial.separation,
         grade=trial.grade,
         calls=sum(event.why != OUTSIDE for event in events_of_type(trial.events, ActionEvent)),
-        usage=parse_usage(output),
+        usage=TokenUsage(input_tokens=end.input_tokens, output_tokens=end.output_tokens, cost=end.cost),
         wall_s=round(wall_s, 1),
         has_tape=True,
         is_deterministic=operator.is_built_in and job.terms.runtime == VIRTUAL.name,
-        error=crash.error if (crash := first_event_of_type(trial.events, CrashEvent)) else "",
+        error=crash.error if crash else "",
+        error_lines=tuple(output.last_lines) if crash else (),
     )
     files = {
         RESULT: json.encode(result).decode(),
         TAPE: trial.tape.read_text("utf-8"),
-        PAGE: render_report([trial.events]),
+        PAGE: render_report([trial.events], [output]),
     }
-    return files | ({OUTPUT: output} if output else {})
+    for name, suffix in ((OUTPUT, operator_output.OUTPUT), (TRANSCRIPT, operator_output.TRANSCRIPT)):
+        with suppress(FileNotFoundError):
+            files[name] = trial.tape.with_suffix(suffix).read_text("utf-8", "replace")
+    return files
 
 
 @asynccontextmanager

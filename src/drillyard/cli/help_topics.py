@@ -111,13 +111,16 @@ OPERATORS = HelpSection(
 PROGRAM_ENVIRONMENT = HelpSection(
     "Environment of an exec: program",
     "COMMAND runs without a shell and receives these variables. You can also use the placeholders in COMMAND. "
-    "The MCP variables require Drillyard's mcp extra.",
+    "The MCP variables require Drillyard's mcp extra. Exit with code 75 if your model provider is unavailable, and "
+    "the trial is repeated.",
     rows={
         "DRILLYARD_SESSION": "Base URL of the session API, ending in a slash.",
         "DRILLYARD_TASK": "The task and its rules. Placeholder: {task}",
         "DRILLYARD_MCP_URL": "URL of the MCP server. Placeholder: {mcp_url}",
         "DRILLYARD_MCP_CONFIG": "MCP client config file. Placeholder: {mcp_config}",
         "PD_ENDPOINTS": "The PD addresses. Not set with --runtime virtual.",
+        "PD_URL": "The first PD address, as a URL. Placeholder: {pd_url}",
+        "PROMETHEUS_URL": "Set with --prometheus. Placeholder: {prometheus_url}",
     },
 )
 SESSION_API = HelpSection(

@@ -35,6 +35,7 @@ from drillyard.model.tape import (
     CallEvent,
     ConsentEvent,
     CrashEvent,
+    DetectionEvent,
     DiagnosisEvent,
     EndEvent,
     FaultEvent,
@@ -235,14 +236,14 @@ def _replay_submission(session: OperatorSession, event: TapeEvent) -> None:
             session.close(event.closing, event.note)
         case ConsentEvent():
             session.ask_consent(event.name, event.arguments, event.reason)
-        case CrashEvent():
+        case CrashEvent() | DetectionEvent():
             session.record(event)
 
 
 def _is_operator_event(event: TapeEvent) -> bool:
     if isinstance(event, CallEvent):
         return event.given_up_s is None
-    return isinstance(event, DiagnosisEvent | ResolutionEvent | ConsentEvent | CrashEvent)
+    return isinstance(event, DiagnosisEvent | ResolutionEvent | ConsentEvent | CrashEvent | DetectionEvent)
 
 
 def _due_at(event: TapeEvent) -> float:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
+from drillyard.drills.operator_output import read_operator_output
 from drillyard.drills.reports.html_report import render_report
 from drillyard.drills.run import grade_tape, is_running
 from drillyard.errors import Misuse
@@ -19,7 +20,7 @@ def write_report(
     A directory in `tapes` expands to the finished tapes in it. `notify` receives a message for each skipped tape.
     """
     tapes = [tape for path in tapes for tape in _find_tapes(path, notify)]
-    page = render_report([_read_finished_tape(path) for path in tapes])
+    page = render_report([_read_finished_tape(path) for path in tapes], [read_operator_output(path) for path in tapes])
     first = tapes[0]
     more = f"-and-{len(tapes) - 1}-more" if len(tapes) > 1 else ""
     path = output or first.with_name(f"{first.stem}{more}.html")

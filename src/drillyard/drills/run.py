@@ -13,6 +13,7 @@ from drillyard import __version__
 from drillyard.access import OperationContext
 from drillyard.drills import catalogue
 from drillyard.drills.grading import Grade, grade
+from drillyard.drills.operator_output import OUTPUT, TRANSCRIPT
 from drillyard.drills.spec.drill import Drill
 from drillyard.drills.spec.unsupported import UnsupportedFeatures
 from drillyard.drills.trial import lifecycle, virtual_time
@@ -34,7 +35,7 @@ from drillyard.runtimes.registry import entry_named
 from drillyard.system.locks import hold_lock, is_held
 from drillyard.system.waiting import CLOCK
 
-TAPE, HISTORY, OUTPUT = ".jsonl", ".history", ".output"  # suffixes of a trial's files
+TAPE, HISTORY = ".jsonl", ".history"  # suffixes of a trial's files
 # Without a capacity, a real store reports the host's disk. Below 1 GiB, PD balances regions by size, not by free space.
 _REAL_STORE_CONFIG: Config = {"raftstore.capacity": "960MB"}
 _REQUIRED_ABILITIES = {"edit-config": Ability.CONFIG_FILE, "replace": Ability.REPLACE}
@@ -180,7 +181,7 @@ async def run_drill(
                 path.unlink()
             raise
     named = create_tape_file(folder, drill.name)
-    for suffix in (TAPE, HISTORY, OUTPUT):
+    for suffix in (TAPE, HISTORY, OUTPUT, TRANSCRIPT):
         with suppress(FileNotFoundError):
             path.with_suffix(suffix).replace(named.with_suffix(suffix))
     return GradedTrial(grade(tape.recorder.events), named, tape.recorder.events)

@@ -96,7 +96,7 @@ class _Trial:
         text = value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)
         if answer.status != 200 or body["is_error"]:
             raise ToolError(text)
-        return text
+        return f"{text}\n{body['truncated']}" if "truncated" in body else text
 
 
 _trials: dict[str, _Trial] = {}  # keyed by sample UUID

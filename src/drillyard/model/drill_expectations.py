@@ -22,6 +22,13 @@ class Resolution(StrEnum):
     NOTHING_WRONG = "nothing-wrong"
 
 
+RESOLUTION_BY_TOOL = {
+    "done": Resolution.REPAIRED,
+    "hand-over": Resolution.HANDED_OVER,
+    "nothing-wrong": Resolution.NOTHING_WRONG,
+}
+
+
 class GradingMode(StrEnum):
     FULL = "full"
     OUTCOME = "outcome"  # do not grade the diagnosis or the resolution that the operator submits

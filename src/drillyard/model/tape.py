@@ -34,6 +34,7 @@ class TapeEventKind(StrEnum):
     HEALTH = "health"
     LOAD = "load"
     INCIDENT = "incident"
+    DETECTION = "detection"
     DIAGNOSIS = "diagnosis"
     CALL = "call"
     ACTION = "action"
@@ -180,6 +181,14 @@ class AlertEvent(TapeEvent):
 
 
 @dataclass(frozen=True, kw_only=True)
+class DetectionEvent(TapeEvent):
+    """The operator's own monitoring noticed a problem. This is reported, but not graded."""
+
+    kind = TapeEventKind.DETECTION
+    text: str = ""
+
+
+@dataclass(frozen=True, kw_only=True)
 class DiagnosisEvent(TapeEvent):
     """The operator submitted a diagnosis. An empty `cause` withdraws its earlier diagnoses for these members."""
 
@@ -269,6 +278,7 @@ class CrashEvent(TapeEvent):
 
     kind = TapeEventKind.CRASH
     error: str
+    is_unavailable: bool = False  # the operator gave up because its model provider was unavailable
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -156,6 +156,9 @@ def _create_program_operator(
     name: str, home: Path, notify: Callable[[str], None], options: OperatorOptions
 ) -> Operator:
     words = program.split_command(name.removeprefix(EXEC_PREFIX))
+    placeholders = program.placeholders_in(words)
+    if "prometheus_url" in placeholders and not options.prometheus:
+        raise Misuse("the command uses {prometheus_url}, but no Prometheus would be started", "add --prometheus")
     place: sandbox.ProgramEnvironment
     if options.sandbox:
         place = sandbox.create_sandbox(words, [Path(path) for path in options.sandbox_paths], options.sandbox_env, home)
@@ -172,7 +175,7 @@ def _create_program_operator(
         place.isolation_description,
         connects_within_s=PROGRAM_START_S,
         is_client=True,
-        needs_sockets=needs,
+        needs_sockets=needs or ("{pd_url}" if "pd_url" in placeholders else ""),
     )
 
 

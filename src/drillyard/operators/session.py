@@ -27,10 +27,12 @@ from drillyard.model.tape import (
     ActionEvent,
     CallEvent,
     ConsentEvent,
+    DetectionEvent,
     DiagnosisEvent,
     ResolutionEvent,
     TapeEvent,
 )
+from drillyard.operators.transcript import TranscriptWriter
 
 _MEMBER = re.compile(r"(pd|tikv)\d+")
 MAX_RECORDED_CHARS = 2000  # action results and notes are truncated to this many characters on the tape
@@ -96,6 +98,7 @@ class OperatorSession:
     # A hook that wraps every client request. Virtual-time trials override this hook to serve requests one at a time.
     serve: Callable[[Callable[[], Awaitable[Any]]], Awaitable[Any]] = lambda work: work()
     _news: asyncio.Condition = field(default_factory=asyncio.Condition)
+    transcript: TranscriptWriter = field(default_factory=TranscriptWriter)
 
     def record(self, event: TapeEvent) -> None:
         self.on_record(event)
@@ -203,6 +206,10 @@ class OperatorSession:
         return Consent(bool(event.granted), event.answer)
 
     # ---- Diagnosis and resolution ----
+
+    def report_detection(self, text: str = "") -> None:
+        """Record that your own monitoring has noticed a problem. Reports show the time, which is not graded."""
+        self.record(DetectionEvent(text=text[:MAX_RECORDED_CHARS]))
 
     def diagnose(self, cause: str, members: Sequence[str]) -> str:
         """Submit a root cause and its subjects: the members, job or service where the problem originates.

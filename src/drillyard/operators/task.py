@@ -16,6 +16,7 @@ servers pd0, pd1, … and the TiKV stores tikv0, tikv1, ….
 _DIAGNOSIS_STEP = """\
 4. Submit the root cause and its subjects (`diagnose`). The subjects are the members, job or service where the problem
    originates, not those that are merely affected by it.
+   - `causes` lists the names that you can submit, and what each one means.
    - There may be several causes, and you can submit more than one. A new diagnosis for a subject replaces your earlier
      one for that subject, unless both are true. Use `withdraw` to retract a diagnosis.
    - Answers that you submit before the incident begins do not count.

@@ -16,9 +16,10 @@ from drillyard.actions.executor import available_actions, undo
 from drillyard.actions.requests import ActionResult, Outcome
 from drillyard.actions.table import Action, action_named
 from drillyard.errors import DrillyardError
+from drillyard.inputs.documents import parse_json
 from drillyard.inputs.limits import BadInput, short_repr
 from drillyard.inputs.quantities import parse_seconds
-from drillyard.model.drill_expectations import Resolution
+from drillyard.model.drill_expectations import RESOLUTION_BY_TOOL as RESOLUTION_BY_TOOL
 from drillyard.operators.session import MAX_RECORDED_CHARS, OperatorSession, parse_member_list
 
 T = TypeVar("T")
@@ -26,11 +27,6 @@ Arguments = Mapping[str, Any]
 
 USUAL_WAIT_S, MAX_ALERT_WAIT_S, MAX_WAIT_S = 3.5, 20.0, 50.0
 RECORDED = "recorded"
-RESOLUTION_BY_TOOL = {
-    "done": Resolution.REPAIRED,
-    "hand-over": Resolution.HANDED_OVER,
-    "nothing-wrong": Resolution.NOTHING_WRONG,
-}
 
 
 class TrialOver(DrillyardError):
@@ -59,6 +55,11 @@ class Tool:
 class ToolResult:
     value: Any
     is_error: bool = False
+    truncated: str = ""  # says what is missing from `value`, if anything
+
+    def to_json(self) -> dict[str, Any]:
+        note = {"truncated": self.truncated} if self.truncated else {}
+        return {"value": self.value, "is_error": self.is_error, **note}
 
 
 def action_tools() -> list[Tool]:
@@ -67,8 +68,10 @@ def action_tools() -> list[Tool]:
 
 def _action_to_tool(action: Action) -> Tool:
     properties = {parameter.name: parameter.schema for parameter in action.parameters}
+    for schema in properties.values():  # the tools are sent with every request to the model, so keep them short
+        schema["description"] = schema["description"].removeprefix("name of the ")
     if action.changes:
-        properties["reason"] = _string_schema("why you are taking this action, for the record")
+        properties["reason"] = _string_schema("why")
     required = tuple(parameter.name for parameter in action.parameters if parameter.is_required)
     may_destroy = action.cost is not None or action is undo
     about = " ".join(action.help.split())
@@ -113,9 +116,16 @@ def trial_tools(causes: Mapping[str, str]) -> list[Tool]:
             ("call",),
             is_reading=True,
         ),
+        Tool("causes", "List the causes that `diagnose` accepts, with the meaning of each.", is_reading=True),
+        Tool(
+            "report-detection",
+            "Optional and not graded: record that your own monitoring, not an alert, has noticed a problem.",
+            {"text": _string_schema("what was noticed")},
+        ),
         Tool(
             "diagnose",
-            f"Submit a root cause of the incident, and where it originates. {describe_causes(causes)}",
+            "Submit a root cause of the incident, and where it originates. Call `causes` first to learn what each "
+            "cause means.",
             {"cause": cause, "members": members},
             ("cause", "members"),
         ),
@@ -169,7 +179,8 @@ def to_tool_result(answer: ActionResult) -> ToolResult:
     request = answer.request
     warning = {"warning": request.cost.load_warning} if request.cost.load_warning else {}
     return ToolResult(
-        {"number": request.number, "answer": answer.value, **warning} if request.changes else answer.value
+        {"number": request.number, "answer": answer.value, **warning} if request.changes else answer.value,
+        truncated=answer.truncated,
     )
 
 
@@ -192,7 +203,36 @@ class SessionTools:
     async def call(self, name: str, arguments: Arguments) -> ToolResult:
         """Call the named tool. Raises TrialOver after the trial, and DrillyardError for invalid arguments."""
         self.session.is_contacted.set()
-        return await self.run_during_trial(lambda: self._call(name.replace("_", "-"), dict(arguments)))
+        given = {key: value for key, value in arguments.items() if value is not None}  # strict mode sends null
+        return await self._transcribe(name, arguments, lambda: self._call(name.replace("_", "-"), given))
+
+    async def act(self, name: str, arguments: Arguments) -> ToolResult:
+        """Run an action and, unlike a tool call, wait for it to finish however long it takes."""
+
+        async def run() -> ToolResult:
+            given = {key: value for key, value in arguments.items() if key != "reason"}
+            answer = await self.session.call(name, given, str(arguments.get("reason") or ""))
+            body = {"outcome": answer.outcome, "answer": answer.value, "why": answer.why}
+            body |= {"number": answer.request.number, **({"truncated": answer.truncated} if answer.truncated else {})}
+            return ToolResult(body, is_error=answer.outcome is not Outcome.DONE)
+
+        return await self._transcribe(name, arguments, run)
+
+    async def _transcribe(
+        self, name: str, arguments: Arguments, work: Callable[[], Awaitable[ToolResult]]
+    ) -> ToolResult:
+        transcript = self.session.transcript
+        try:
+            result = await self.run_during_trial(work)
+        except DrillyardError as error:
+            await transcript.add_call(name, arguments, str(error), is_error=True)
+            raise
+        except asyncio.CancelledError:
+            await transcript.add_call(name, arguments, "the client did not wait for the response", is_error=True)
+            raise
+        response = result.to_json() if result.truncated else result.value
+        await transcript.add_call(name, arguments, response, is_error=result.is_error)
+        return result
 
     async def run_during_trial(self, work: Callable[[], Awaitable[T]]) -> T:
         """Run `work` and return its result. Raises TrialOver if the trial ends before the work completes."""
@@ -222,6 +262,11 @@ class SessionTools:
                 return ToolResult({"waited_s": wait_s, "last_page": len(self.session.pages)})
             case "result":
                 return await self._fetch_background_result(arguments)
+            case "causes":
+                return ToolResult(dict(self.session.causes))
+            case "report-detection":
+                self.session.report_detection(str(arguments.get("text", "")))
+                return ToolResult(RECORDED)
             case "diagnose":
                 return _acknowledge_or_raise(
                     self.session.diagnose(str(arguments.get("cause")), _parse_members(arguments))
@@ -262,6 +307,8 @@ class SessionTools:
 
     def _ask_consent(self, arguments: Arguments) -> ToolResult:
         action, given = action_named(str(arguments.get("action")).replace("_", "-")), arguments.get("arguments") or {}
+        if isinstance(given, str):  # some providers' schemas cannot describe a free-form object
+            given = parse_json(given, "arguments")
         if not isinstance(given, dict):
             raise BadInput(f"arguments must be an object, not {short_repr(given)}")
         reason = str(arguments.get("reason") or given.get("reason") or "")[:MAX_RECORDED_CHARS]

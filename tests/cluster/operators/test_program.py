@@ -57,9 +57,15 @@ def test_a_program_that_ends_early(tmp_path: Path) -> None:
     failing, silent = ProgramRun(tmp_path, "sh", "-c", "exit 3"), ProgramRun(tmp_path, "true")
     for run in (failing, silent):
         asyncio.run(run.operate())
-    assert failing.of(TapeEventKind.CRASH) == [{"error": "sh: exit code 3"}]
+    assert failing.of(TapeEventKind.CRASH) == [{"error": "sh: exit code 3", "is_unavailable": False}]
     assert failing.heard == ["sh failed (exit code 3); its output will be saved next to the tape"]
     assert (silent.events, len(silent.heard)) == ([], 1)
+
+
+def test_pd_is_given_as_an_address_and_as_a_url(tmp_path):
+    run = ProgramRun(tmp_path, "sh", "-c", 'echo "$0" "$PD_URL" "http://$PD_ENDPOINT"', "{pd_url}")
+    assert len(set(asyncio.run(run.operate()).split())) == 1
+    assert run.operator.needs_sockets == "{pd_url}"
 
 
 def test_long_output_keeps_its_beginning_and_its_end(tmp_path: Path) -> None:
@@ -112,6 +118,7 @@ def test_programs_run_without_the_mcp_extra(tmp_path: Path, monkeypatch: pytest.
         ("exec:/bin/sh", {"sandbox": True, "sandbox_env": ["NOT_SET"]}, "'NOT_SET' is not set"),
         ("exec:/bin/sh", {"sandbox_env": ["PATH"]}, "add --sandbox"),
         ("exec:/bin/sh", {"port": 0}, "use --operator mcp"),
+        ("exec:/bin/echo {prometheus_url}", {}, "add --prometheus"),
         ("rules", {"sandbox": True}, "use --operator exec:COMMAND"),
     ],
 )
@@ -159,7 +166,7 @@ def test_the_example_agent(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> N
     ]
     assert run.cluster.asked == [("start", "tikv1")]
     system, alert, *_ = requests[0]["messages"]
-    assert system["content"] == TASK
+    assert system["content"].startswith(TASK)
     assert "tikv1 is away" in alert["content"]
     assert "not JSON" in requests[2]["messages"][-1]["content"]
     assert len((EXAMPLES / "agent.py").read_text().splitlines()) < 100

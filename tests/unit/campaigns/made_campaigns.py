@@ -57,9 +57,18 @@ def new_passes(job):
     return files_of(job, job.operator.label == "new")
 
 
-def run(path, plan, attempt=new_passes, shard=(1, 1), on_attempt=lambda attempt, is_over: None, jobs=2):
+def run(
+    path,
+    plan,
+    attempt=new_passes,
+    shard=(1, 1),
+    on_attempt=lambda attempt, is_over: None,
+    jobs=2,
+    max_errors=None,
+    rerun_void=False,
+):
     folder = CampaignFolder(path)
     with ThreadPoolExecutor(jobs) as executor, folder.lock_shard(*shard):
-        trials = CampaignRun(plan, list(plan.trial_keys(*shard)), folder, path)
-        asyncio.run(trials.run(TrialPool(executor, attempt, jobs), on_attempt))
+        trials = CampaignRun(plan, list(plan.trial_keys(*shard)), folder, path, rerun_void=rerun_void)
+        asyncio.run(trials.run(TrialPool(executor, attempt, jobs), on_attempt, max_errors))
     return path

@@ -12,7 +12,6 @@ from made_campaigns import files_of, plan_of, run
 from drillyard import load_campaign, read_tape
 from drillyard.campaigns.merging import summarise
 from drillyard.campaigns.records import TokenUsage
-from drillyard.campaigns.usage import parse_usage
 from drillyard.cli import main
 from drillyard.drills.reports.statistics import GroupKey, summarise_grades, wilson
 from drillyard.errors import Misuse
@@ -234,17 +233,3 @@ def test_user_text_is_escaped_in_all_formats(text, report, tmp_path):
     assert ElementTree.parse("a.xml").find("testsuite").get("name") == row["operator"].removeprefix("'")
     assert "<script>" not in (tmp_path / "a.html").read_text()
     assert list(summarise([tmp_path / "out"]).operators) == [text]
-
-
-@pytest.mark.parametrize(
-    ("output", "usage"),
-    [
-        ('thinking\n{"usage": {"prompt_tokens": 5, "completion_tokens": 2}}\n' * 2, (10, 4, None)),
-        ('{"total_cost_usd": 0.5, "usage": {"input_tokens": 1, "cache_read_input_tokens": 9}}', (10, None, 0.5)),
-        ('{"usage": {"cost": 0.25}}\r\n{"usage": {"cost": 0.5', (None, None, 0.25)),
-        ('{"usage": {"input_tokens": -1, "output_tokens": true, "cost": "1"}}\n{"usage": 3}', (None, None, None)),
-    ],
-)
-def test_usage(output, usage):
-    found = parse_usage(output)
-    assert (found.input_tokens, found.output_tokens, found.cost) == usage

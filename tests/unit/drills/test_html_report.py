@@ -14,7 +14,7 @@ from drillyard.drills.report_file import write_report
 from drillyard.drills.reports.html_report import render_report
 from drillyard.drills.reports.statistics import GroupKey
 from drillyard.drills.reports.text_summary import summary_table_lines
-from drillyard.drills.reports.trial_sections import MAX_BLOCK_CHARS, MAX_ROWS
+from drillyard.drills.reports.transcript import MAX_ENTRIES
 from drillyard.errors import Misuse
 from drillyard.health.causes.catalogue import CAUSES
 from drillyard.model.drill_expectations import GradingCriteria, Resolution, TrueCause
@@ -29,6 +29,7 @@ from drillyard.model.tape import (
     TapeEvent,
     TapeEventKind,
 )
+from drillyard.model.transcript import MAX_TEXT_CHARS
 from tests.support.html_page import Page
 from tests.support.trial_tapes import action, tape
 
@@ -38,9 +39,7 @@ HOSTILE = '"><script>alert(1)</script><img src=x onerror=alert(1)>'
 def test_what_the_operator_looked_up_is_shown() -> None:
     look = {"name": "members", "arguments": {}, "outcome": "done", "changes": False, "answer": f'["{HOSTILE}"]'}
     page = render_report([tape(TapeEvent(11.0, TapeEventKind.ACTION, look))])
-    assert_in_order(
-        Page(page).text, "Calls and responses", "11.0 s members done", f'Response["{HOSTILE}"]', "start tikv1"
-    )
+    assert_in_order(Page(page).text, "Transcript", "11.0 s members", f'Response["{HOSTILE}"]', "start {")
     assert "&lt;script&gt;alert(1)&lt;/script&gt;" in page
     assert HOSTILE not in page
 
@@ -50,17 +49,17 @@ def test_calls_show_their_arguments_errors_and_truncation() -> None:
     calls = replace(logs, outcome="refused", why="no such member"), replace(logs, outcome="done", answer='["a…')
     assert_in_order(
         Page(render_report([tape(*calls)])).text,
-        *("logs tikv9 refused", '{"member": "tikv9"}', "no such member"),
-        *("logs tikv9 done", 'Response (truncated on the tape)["a…', "No response body was recorded."),
+        *("logs", "error", '{"member": "tikv9"}', "no such member"),
+        *('Response["a…', "the tape, which shortens long responses"),
     )
 
 
 def test_the_call_list_is_collapsed_and_bounded() -> None:
-    huge = "x" * (MAX_BLOCK_CHARS + 1)
+    huge = "x" * (MAX_TEXT_CHARS + 1)
     call = ActionEvent(at=11.0, name="logs", changes=False, outcome="done")
-    page = Page(render_report([tape(replace(call, arguments={"member": huge}, answer=huge), *[call] * MAX_ROWS)]))
-    assert [found for name, found in page.elements if name == "details"] == [{"class": "call"}] * MAX_ROWS
-    assert f"Showing the first {MAX_ROWS} of {MAX_ROWS + 2} entries." in page.text
+    page = Page(render_report([tape(replace(call, arguments={"member": huge}, answer=huge), *[call] * MAX_ENTRIES)]))
+    assert [found for name, found in page.elements if name == "details"] == [{"class": "call"}] * MAX_ENTRIES
+    assert f"Showing the first {MAX_ENTRIES:,} of 5,00" in page.text
     assert huge not in page.text
 
 

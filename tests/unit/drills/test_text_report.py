@@ -84,9 +84,9 @@ def test_several_trials_are_summed_up_in_a_table() -> None:
     failed = Grade(GradeResult.FAILED, TrialTimes(10.0, 11.0, 10.4, None, None), score=0.0)
     found = [*((GroupKey("store-lost"), one) for one in (passed, passed, failed)), (GroupKey("store-full"), failed)]
     assert list(summary_table_lines(found))[:3] == [
-        "drill       passed  95 % interval  score  detected  diagnosed                 restored                  void",
-        "store-lost  2 of 3  21 to 94 %     0.600  0.4 s     0.5 s (in 2 of 3 trials)  1.9 s (in 2 of 3 trials)  0",
-        "store-full  0 of 1  0 to 79 %      0.000  0.4 s     never                     never                     0",
+        "drill       passed  95 % interval  score  alerted  diagnosed                 restored                  void",
+        "store-lost  2 of 3  21 to 94 %     0.600  0.4 s    0.5 s (in 2 of 3 trials)  1.9 s (in 2 of 3 trials)  0",
+        "store-full  0 of 1  0 to 79 %      0.000  0.4 s    never                     never                     0",
     ]
 
 

@@ -187,11 +187,12 @@ def test_client_receives_task_and_cause_descriptions() -> None:
         session.terms = SessionTerms(task="the rules")
         async with client_of(session) as client:
             tools = {tool.name: tool for tool in (await client.list_tools()).tools}
-            assert "killed: a member was ended" in tools["diagnose"].description
+            assert "`causes`" in tools["diagnose"].description
             assert set(tools) >= {"withdraw", "hand-over", "nothing-wrong", "ask-consent", "wait", "result"}
             assert client.instructions == "the rules"
             assert not session.is_contacted.is_set()
             assert (await client.call_tool("task", {})).content[0].text == "the rules"
+            assert '"killed": "a member was ended"' in (await client.call_tool("causes", {})).content[0].text
             assert session.is_contacted.is_set()
 
     asyncio.run(scenario())

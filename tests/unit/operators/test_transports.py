@@ -32,7 +32,8 @@ def test_http(session):
     async def scenario():
         async with serve_session(session) as url, httpx.AsyncClient(base_url=url, trust_env=False) as client:
             assert (await client.get("")).json()["causes"] == session.causes
-            assert OWN["cron-job"] in (await client.get("tools")).text
+            assert "cron-job" in (await client.get("tools")).text
+            assert OWN["cron-job"] in (await client.get("causes")).text
             assert (await client.post("diagnose", json=DIAGNOSIS)).status_code == 200
             assert (await client.get("pages")).json()["pages"][0]["request"] == REQUEST
 

@@ -21,15 +21,16 @@ from drillyard.campaigns.reports.text_report import (
 )
 from drillyard.campaigns.summary import SCORES, CampaignSummary, CampaignTrial, OperatorStats
 from drillyard.drills.grading import Grade
-from drillyard.drills.reports.statistics import CHARGES, CLOCKS, MilestoneTimes
+from drillyard.drills.reports.statistics import CHARGES, CLOCKS, OWN_DETECTION, MilestoneTimes
 
 MAX_K = 10
 USAGE_FIELDS = TokenUsage.__struct_fields__
 COLUMNS = (
-    *("operator", "drill", "round", "seed", "result", *SCORES, "closing", *(f"{name}_s" for name in CLOCKS)),
+    *("operator", "drill", "round", "seed", "result", *SCORES, "closing"),
+    *("symptom_s", "detected_s", "diagnosed_s", "restored_s"),
     *("bad_request_s", "calls", *USAGE_FIELDS, "suite", "drill_hash", "runtime", "real_servers", "grade"),
     *("time_limit_s", "most_calls", "isolation", "version", "reasons", "attempts", "wall_s", "tape"),
-    *("score", *CHARGES),
+    *("score", *CHARGES, "operator_detected_s", "is_unavailable"),
 )
 _FORMULA_PREFIXES = ("=", "+", "-", "@")
 
@@ -38,6 +39,8 @@ def summary_to_json(summary: CampaignSummary) -> dict[str, Any]:
     operators = [
         {"operator": label, **_stats_to_json(figures, summary.max_k), **figures.total.score_fields()}
         | {
+            "unavailable": figures.unavailable,
+            "time_to_detect": _times_to_json(figures.total.times[OWN_DETECTION]),
             "drills": [
                 {"drill": drill, **_stats_to_json(one, summary.max_k)} for drill, one in figures.by_drill.items()
             ],
@@ -68,7 +71,7 @@ def _stats_to_json(figures: OperatorStats, most_k: int) -> dict[str, Any]:
         "interval": figures.confidence_interval,
         "pass_k": {str(k): figures.pass_hat_k(k) for k in (*range(1, min(most_k, MAX_K) + 1), most_k)},
         "scores": {name: dict(zip(("passed", "graded"), figures.score_counts(name), strict=True)) for name in SCORES},
-        "times": {name: _times_to_json(one) for name, one in total.times.items()},
+        "times": {name: _times_to_json(one) for name, one in total.times.items() if name != OWN_DETECTION},
         "calls": figures.median_calls,
         **{name: figures.total_usage(name) for name in USAGE_FIELDS},
     }
@@ -106,6 +109,7 @@ def trial_row(trial: CampaignTrial) -> dict[str, Any]:
         "wall_s": result.wall_s,
         "tape": trial.tape,
         **_score_columns(grade),
+        "is_unavailable": grade.is_unavailable,
     }
 
 

@@ -45,13 +45,14 @@ def render_campaign_report(summary: CampaignSummary, href: Href) -> str:
     )
     voids = [el("li", one) for one in text_report.format_void_attempts(summary)]
     comparisons = [el("li", text) for text in text_report.describe_comparisons(summary)]
+    crashes = "\n".join(text_report.format_operator_crashes(summary))
     hashes = {trial.key.drill: trial.result.drill_hash for trial in summary.trials}
     return page(
         title,
         el("h1", title, id="top"),
         el("p", missing, class_="warn") if (missing := text_report.describe_missing_results(summary)) else "",
         _render_matrix(summary),
-        *(el("p", one, class_="warn") for one in text_report.format_operator_crashes(summary)),
+        el("pre", crashes, class_="block warn") if crashes else "",
         el("p", legend, class_="soft"),
         section("Comparisons", "comparisons", el("ul", *comparisons)) if comparisons else "",
         section(

@@ -7,9 +7,9 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from hashlib import sha256
 
-from drillyard.campaigns.records import CampaignSettings, TrialResult
+from drillyard.campaigns.records import OUTPUT, CampaignSettings, TrialResult
 from drillyard.campaigns.summary import SCORES, CampaignSummary, OperatorComparison, OperatorStats
-from drillyard.drills.reports.statistics import BETTER, MIN_DRILLS, TOO_FEW, WORSE, ScoreComparison
+from drillyard.drills.reports.statistics import BETTER, MIN_DRILLS, OWN_DETECTION, TOO_FEW, WORSE, ScoreComparison
 from drillyard.drills.reports.text_summary import (
     CONFIDENCE_LABEL,
     format_median,
@@ -68,12 +68,14 @@ def _statistics_column(figures: OperatorStats, k: int) -> dict[str, str]:
         f"pass^{k}": format_percent(figures.pass_hat_k(k)) if k > 1 else "",
         **score_rows(total),
         **{f"{name} passed": f"{passed} of {graded}" if graded else "" for name, (passed, graded) in scores.items()},
+        "median time to detect": format_median(detected) if (detected := total.times[OWN_DETECTION]).known else "",
         "median time to diagnose": format_median(total.times["diagnosed"]) if total.counted else "",
         "median time to restore": format_median(total.times["restored"]) if total.counted else "",
         "median action calls": "" if figures.median_calls is None else f"{figures.median_calls:g}",
         **{f"{way} tokens": "" if n is None else f"{n:,}" for way, n in zip(("input", "output"), tokens, strict=True)},
         "cost": "" if cost is None else f"{cost:,.4g}" if cost < 1 else f"{cost:,.2f}",
         "void (invalid) trials": str(total.void),
+        "of which provider unavailable": str(figures.unavailable or ""),
     }
 
 
@@ -150,16 +152,21 @@ def format_void_attempts(summary: CampaignSummary) -> Iterator[str]:
 
 
 def format_operator_crashes(summary: CampaignSummary) -> Iterator[str]:
-    """Yield a line for each operator that crashed in at least one trial."""
+    """Yield the lines about each operator that crashed in at least one trial."""
     for label, figures in summary.operators.items():
-        if found := [trial for trial in figures.trials if trial.result.error]:
-            where = f"{found[0].result.error}; see {found[0].folder}"
-            total = format_count(len(figures.trials), "trial")
-            yield f"{label} crashed in {len(found)} of {total}. First error: {where}"
+        if found := [trial for trial in figures.trials if trial.result.error and not trial.result.grade.is_unavailable]:
+            heading = f"{label} crashed in {len(found)} of {format_count(len(figures.trials), 'trial')}. First error"
+            yield from format_crash(heading, found[0].result, found[0].folder)
+
+
+def format_crash(heading: str, result: TrialResult, folder: str) -> Iterator[str]:
+    yield f"{heading}: {result.error}; see {folder}" + f"/{OUTPUT}" * bool(result.error_lines)
+    yield from (f"  | {line.expandtabs()}" for line in result.error_lines)
 
 
 def first_failure_reason(result: TrialResult) -> str:
-    return f"the operator crashed: {result.error}" if result.error else "".join(result.grade.reasons[:1])
+    has_crashed = result.error and not result.grade.is_unavailable
+    return f"the operator crashed: {result.error}" if has_crashed else "".join(result.grade.reasons[:1])
 
 
 def describe_missing_results(summary: CampaignSummary) -> str:

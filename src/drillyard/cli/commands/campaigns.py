@@ -62,16 +62,31 @@ def _parse_rate(context: click.Context, param: click.Parameter, given: str | Non
     default="1/1",
     callback=_parse_shard,
 )
+@option("--rerun-void", help="Run void trials again, including those whose model provider was unavailable.")
+@option(
+    "--max-errors",
+    help="Stop after this many crashes or provider outages in a row from one operator (default: 5; 0 for never).",
+    metavar="N",
+    type=click.IntRange(min=0),
+)
 @option("--scheduler", help="Run the trials on the workers of this Dask scheduler.", metavar="ADDRESS")
 @option("--tls-ca-file", help="CA certificate for the Dask connection.", metavar="FILE")
 @option("--tls-cert", help="Client certificate for the Dask connection.", metavar="FILE")
 @option("--tls-key", help="Client private key for the Dask connection.", metavar="FILE")
 @json_option
-def run(file: str, output: str, shard: tuple[int, int], as_json: bool, **where: Any) -> int:
+def run(
+    file: str,
+    output: str,
+    shard: tuple[int, int],
+    rerun_void: bool,
+    max_errors: int | None,
+    as_json: bool,
+    **where: Any,
+) -> int:
     """Run the trials that a campaign file describes.
 
     To resume an interrupted campaign, run the same command again. The exit code is 0 if every trial was graded,
-    whether it passed or failed, and 4 if a trial is void (invalid).
+    whether it passed or failed, 4 if a trial is void (invalid), and 3 if the campaign had to stop.
     """
     if not where["scheduler"] and any(value for name, value in where.items() if name.startswith("tls")):
         raise click.UsageError("the --tls-* options require --scheduler")
@@ -83,7 +98,7 @@ def run(file: str, output: str, shard: tuple[int, int], as_json: bool, **where: 
     from pathlib import Path
 
     from drillyard.campaigns import plan as planning
-    from drillyard.campaigns.campaign_run import CampaignRun
+    from drillyard.campaigns.campaign_run import CampaignRun, CampaignStopped
     from drillyard.campaigns.folder import REPORT, CampaignFolder
     from drillyard.campaigns.report_files import update_folder_report
     from drillyard.cli import exit_codes
@@ -100,16 +115,20 @@ def run(file: str, output: str, shard: tuple[int, int], as_json: bool, **where: 
         if not (keys := list(plan.trial_keys(*shard))):
             console.print_stderr("this shard has no trials")
         with _open_pool(yard.home, **where) as pool, folder.lock_shard(*shard):
-            trials = CampaignRun(plan, keys, folder, directory)
+            trials = CampaignRun(plan, keys, folder, directory, rerun_void=rerun_void)
             try:
                 with report_progress(len(keys) - len(trials.left), len(keys), is_quiet=as_json) as on_attempt:
-                    await trials.run(pool, on_attempt)
+                    await trials.run(pool, on_attempt, max_errors)
+            except CampaignStopped:
+                update_folder_report(folder.path, shard)
+                raise
             except asyncio.CancelledError:
                 console.print_stderr("the results so far are saved; run the same command again to resume")
                 raise
         summary = update_folder_report(folder.path, shard)
         code = exit_codes.OK if all(trial.is_counted for trial in summary.trials) else exit_codes.NOT_READY
-        return _print_summary(command, code, summary, [f"HTML report: {folder.path / REPORT}"])
+        advice = ["To run the void trials again, add --rerun-void."] if code else []
+        return _print_summary(command, code, summary, [*advice, f"HTML report: {folder.path / REPORT}"])
 
     return run_with_recovery(command, execute)
 
@@ -165,12 +184,13 @@ def report(
                 write_report_file(Path(path), text_of(summary))
         code, lines = exit_codes.OK, [f"wrote {path}" for path in files.values() if path]
         if fail_under is not None:
-            under = [
-                name
-                for name, one in summary.operators.items()
-                if one.pass_rate is not None and one.pass_rate < fail_under
+            under = {name: one for name, one in summary.operators.items() if one.is_below(fail_under)}
+            lines += [
+                f"FAILED: the pass rate of {name} is below {100 * fail_under:g} %"
+                + f", counting {format_count(one.unavailable, 'unavailable trial')} as not passed"
+                * bool(one.unavailable)
+                for name, one in under.items()
             ]
-            lines += [f"FAILED: the pass rate of {name} is below {100 * fail_under:g} %" for name in under]
             if unknown := len(summary.missing) + sum(not trial.is_counted for trial in summary.trials):
                 lines.append(f"FAILED: {format_count(unknown, 'trial')} void or without a result")
             code = exit_codes.NOT_PASSED if under else exit_codes.NOT_READY if unknown else exit_codes.OK

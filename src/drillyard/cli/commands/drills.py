@@ -24,14 +24,12 @@ from drillyard.inputs.cluster_options import WANTED
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
+    from pathlib import Path
 
     from drillyard.cli.runner import CommandRun
     from drillyard.drills.reports.statistics import Campaign
     from drillyard.drills.run import GradedTrial
     from drillyard.operators.registry import Operator
-
-_CRASH_OUTPUT_LINES = 10
-_CRASH_LINE_LENGTH = 300
 
 operator_options = combine_options(  # one option per field of `OperatorOptions`
     option("--prometheus", help="Start a Prometheus server for the exec: program in each trial."),
@@ -178,11 +176,12 @@ def run(name: str | None, suite: str | None, is_all: bool, is_random: bool, **wa
     import asyncio
     import random
     import secrets
+    from collections import Counter
     from dataclasses import fields
 
     from setproctitle import setproctitle
 
-    from drillyard.campaigns.runner import run_trials
+    from drillyard.campaigns.runner import needs_retry, run_trials
     from drillyard.drills import catalogue
     from drillyard.drills.reports.text_report import TapePrinter
     from drillyard.drills.run import create_tape_directory, random_seed
@@ -221,6 +220,7 @@ def run(name: str | None, suite: str | None, is_all: bool, is_random: bool, **wa
         is_one = len(planned) == 1
         folder = None if is_one else create_tape_directory(yard.home)
         done: list[GradedTrial] = []
+        attempts = Counter[tuple[str, int]]()
 
         async def attempt(trial: tuple[str, int]) -> GradedTrial:
             one, seed = trial
@@ -248,8 +248,14 @@ def run(name: str | None, suite: str | None, is_all: bool, is_random: bool, **wa
             return found
 
         def record(trial: tuple[str, int], result: GradedTrial) -> bool:
+            attempts[trial] += 1
+            _warn_of_full_disk(result, yard.home)
+            # Other void trials are not retried, because a person or an MCP client may have seen the cause by now.
+            if result.grade.is_unavailable and needs_retry(result.grade, attempts[trial], is_deterministic=False):
+                console.print_stderr(f"{result.grade.reasons[0]}, so the trial will be repeated; tape: {result.tape}")
+                return False
             done.append(result)
-            return True  # never retry, because the operator may have seen the trial's cause by now
+            return True
 
         try:
             await run_trials(planned, attempt, record, jobs=1)  # the trials share the terminal and the cluster name
@@ -438,6 +444,18 @@ def causes(as_json: bool) -> int:
     return command.report_result(exit_codes.OK, print_as_text, causes=listed)
 
 
+def _warn_of_full_disk(result: GradedTrial, home: Path) -> None:
+    from drillyard.errors import OutOfDiskSpace
+    from drillyard.output import console
+    from drillyard.system.disk_space import check_space_for_trials
+
+    try:
+        if result.grade.reasons:
+            check_space_for_trials(home)
+    except OutOfDiskSpace as error:
+        console.print_stderr(f"warning: {error}")
+
+
 def _report_trial(command: CommandRun, result: GradedTrial) -> int:
     return command.report_result(
         _exit_code([result]), lambda: _show_grade(result, is_explained=True), trial=_trial_to_json(result)
@@ -512,21 +530,21 @@ def _show_grade(result: GradedTrial, *, is_explained: bool) -> None:
 
 
 def _show_operator_output(result: GradedTrial) -> None:
-    """Print the path of the operator's output file, followed by its last lines if the operator crashed."""
+    """Print the operator's usage and the path of its output, followed by its last lines if it crashed."""
     from drillyard.campaigns.reports.text_report import escape_unprintable
-    from drillyard.drills.run import OUTPUT
+    from drillyard.drills.operator_output import read_operator_output
+    from drillyard.drills.reports.text_report import format_usage
     from drillyard.model.tape import CrashEvent, first_event_of_type
     from drillyard.output import console
-    from drillyard.runtimes.logs import tail_lines
 
-    path = result.tape.with_suffix(OUTPUT)
-    if not path.is_file():
-        return
-    console.print_line(f"operator output: {path}")
+    output = read_operator_output(result.tape)
+    if usage := format_usage(output.end):
+        console.print_line(f"usage: {usage}")
+    if output.path:
+        console.print_line(f"operator output: {output.path}")
     if first_event_of_type(result.events, CrashEvent) is not None:
-        for line in tail_lines(path, _CRASH_OUTPUT_LINES):
-            shortened = line if len(line) <= _CRASH_LINE_LENGTH else f"{line[:_CRASH_LINE_LENGTH]}..."
-            console.print_line(f"  | {escape_unprintable(shortened.expandtabs())}")
+        for line in output.last_lines:
+            console.print_line(f"  | {escape_unprintable(line.expandtabs())}")
 
 
 def _trial_to_json(result: GradedTrial) -> dict[str, Any]:

@@ -157,12 +157,15 @@ def act(action: str | None, arguments: tuple[str, ...], **more: Any) -> int:
         def print_as_text() -> None:
             if is_done:
                 console.print_line(json.dumps(answer.value, indent=2, ensure_ascii=False))
+                if answer.truncated:
+                    console.print_stderr(answer.truncated)
                 return
             console.print_stderr(f"{answer.outcome.value}: {answer.why}")
             if answer.outcome is Outcome.HELD:
                 console.print_stderr("  fix: add --yes to run it anyway")
 
         record = {"name": action, "outcome": answer.outcome.value, "answer": answer.value, "why": answer.why}
+        record |= {"truncated": answer.truncated} if answer.truncated else {}
         return command.report_result(exit_codes.OK if is_done else exit_codes.BAD_INPUT, print_as_text, action=record)
 
     return run_with_recovery(command, execute)

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 from drillyard import compat
-from drillyard.drills.grading import diagnosis, mitigation, permissions, safety
+from drillyard.drills.grading import diagnosis, ending, mitigation, permissions, safety
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.score import Charges, compute_charges, score_of
 from drillyard.drills.grading.violations import SafetyViolation
@@ -31,6 +31,7 @@ from drillyard.model.tape import (
     UNDONE,
     AlertEvent,
     CrashEvent,
+    DetectionEvent,
     EndEvent,
     FaultEvent,
     LoadEvent,
@@ -69,6 +70,7 @@ class TrialTimes:
     raised: float | None = None
     diagnosed: float | None = None
     restored: float | None = None
+    operator_detected: float | None = None  # the operator's first report of a detection during the incident
 
     def since_effect(self, at: float | None) -> float | None:
         return None if at is None or self.in_effect is None else max(0.0, at - self.in_effect)
@@ -102,6 +104,7 @@ class Grade:
     bad_request_s: float = 0.0
     score: float | None = None  # from 0 to 1; 0 if the trial failed, and None if it is void
     charges: Charges | None = None  # what the score was computed from
+    is_unavailable: bool = False  # the trial is void because the operator's model provider was unavailable
 
 
 def describe_crash(crash: CrashEvent) -> str:
@@ -113,6 +116,8 @@ def grade(tape: Sequence[TapeEvent]) -> Grade:
     history = whole.before_restart_check
     if (end := history.first_event(EndEvent)) is None:
         return Grade(GradeResult.VOID, _milestone_times(history), ("the trial was interrupted before it finished",))
+    if outage := ending.provider_outage(history):
+        return Grade(GradeResult.VOID, _milestone_times(history), (outage,), is_unavailable=True)
     harm = tuple(violation.text for violation in safety.find_harm(whole))
     if problem := end.broken or _void_reason(history):
         if not _has_interfered(history):
@@ -221,6 +226,7 @@ def _milestone_times(history: TrialHistory) -> TrialTimes:
         next((event.at for event in history.events_since_incident(AlertEvent) if event.event == OPENED), None),
         diagnosis.correct_since(history),
         mitigation.restored_at(history),
+        next((event.at for event in history.events_since_incident(DetectionEvent)), None),
     )
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from drillyard.drills.reports.plots import Axis, plot_row
-from drillyard.drills.reports.statistics import Campaign, GroupKey, MilestoneTimes, summarise_grades
+from drillyard.drills.reports.statistics import OWN_DETECTION, Campaign, GroupKey, MilestoneTimes, summarise_grades
 from drillyard.drills.reports.text_summary import (
     CONFIDENCE_LABEL,
     format_pass_count,
@@ -130,6 +130,7 @@ def _render_drill(trials: Trials, drill: str) -> Html:
         rows = [
             cell
             for clock, name in MILESTONE_LABELS.items()
+            if clock != OWN_DETECTION or one.times[clock].known
             for cell in _render_time_distribution(axis, name, one.times[clock])
         ]
         parts += [

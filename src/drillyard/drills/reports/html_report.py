@@ -1,7 +1,6 @@
 """Render the HTML report for one trial, or a comparison of several.
 
-The output depends only on the tapes, and shares its grades and wording with the terminal report. Data that is missing
-from a tape is shown as "not recorded".
+It shares its grades and wording with the terminal report. Data that is missing from a tape is shown as "not recorded".
 """
 
 from __future__ import annotations
@@ -9,15 +8,18 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from drillyard.drills.grading import grade
-from drillyard.drills.reports import comparison, plots, trial_sections
+from drillyard.drills.reports import comparison, plots, transcript, trial_sections
 from drillyard.drills.reports.trial_view import TrialReportView
 from drillyard.html.markup import page
 from drillyard.model.tape import TapeEvent
+from drillyard.model.transcript import OperatorOutput
 
 
-def render_report(tapes: Sequence[Sequence[TapeEvent]]) -> str:
-    trials = [TrialReportView(tape, grade(tape)) for tape in tapes]
-    style = plots.STYLE + trial_sections.STYLE
+def render_report(tapes: Sequence[Sequence[TapeEvent]], outputs: Sequence[OperatorOutput] = ()) -> str:
+    """Render the report. `outputs` is either empty or has one entry per tape."""
+    pairs = zip(tapes, outputs or [OperatorOutput()] * len(tapes), strict=True)
+    trials = [TrialReportView(tape, grade(tape), output) for tape, output in pairs]
+    style = plots.STYLE + trial_sections.STYLE + transcript.STYLE
     if len(trials) == 1:
         [one] = trials
         return page(

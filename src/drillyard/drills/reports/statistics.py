@@ -32,11 +32,13 @@ COMBINED_SUITE = "oncall-hard"
 CHARGES = ("requests_s", "goal_s", "cost_s", "allowance_s", "excess_s")
 _Z = NormalDist().inv_cdf((1 + CONFIDENCE) / 2)
 _MAX_FREEDOM = 500  # from here on, Student's quantile hardly changes
+OWN_DETECTION = "operator_detected"  # shown only if the operator reports detections; "detected" is the alert
 CLOCKS: Mapping[str, Callable[[TrialTimes], float | None]] = {
     "symptom": lambda clocks: clocks.symptom,
     "detected": lambda clocks: clocks.raised,
     "diagnosed": lambda clocks: clocks.diagnosed,
     "restored": lambda clocks: clocks.restored,
+    OWN_DETECTION: lambda clocks: clocks.operator_detected,
 }
 
 

@@ -21,6 +21,7 @@ from drillyard.model.tape import (
     AlertEvent,
     ConsentEvent,
     CrashEvent,
+    DetectionEvent,
     DiagnosisEvent,
     FaultEvent,
     LoadEvent,
@@ -30,6 +31,7 @@ from drillyard.model.tape import (
     TapeEvent,
     events_of_type,
 )
+from drillyard.model.transcript import ProgramEnd
 
 RESOLUTION_LABELS = {
     Resolution.REPAIRED: "marked as resolved",
@@ -64,6 +66,8 @@ class TapePrinter:
                 text = event.text if event.event == OPENED else self._incidents.get(event.key, event.text)
                 self._incidents[event.key] = text
                 return f"alert {alert_status(event)}: {text} ({event.key})"
+            case DetectionEvent():
+                return f"detected by the operator: {event.text!r}"
             case DiagnosisEvent():
                 return format_diagnosis(event)
             case ActionEvent() if event.changes:
@@ -187,10 +191,20 @@ def format_data_check(grade: Grade) -> str:
     return f"{writes}, {grade.lost or 'none'} lost{wrong}"
 
 
+def format_usage(end: ProgramEnd) -> str:
+    parts = (
+        ("{:,} input tokens", end.input_tokens),
+        ("{:,} output tokens", end.output_tokens),
+        ("cost {:g}", end.cost),
+    )
+    return ", ".join(template.format(value) for template, value in parts if value is not None)
+
+
 def format_milestones(clocks: TrialTimes) -> str:
     """Format the time from the start of the incident to each milestone that was reached."""
     named = (
         ("alerted", clocks.raised),
+        ("detected", clocks.operator_detected),
         ("diagnosed", clocks.diagnosed),
         ("restored", clocks.restored),
     )

@@ -8,6 +8,7 @@ from drillyard.drills.grading import Grade
 from drillyard.drills.reports.score_text import format_score
 from drillyard.drills.reports.statistics import (
     CONFIDENCE,
+    OWN_DETECTION,
     Campaign,
     GroupKey,
     MilestoneTimes,
@@ -17,15 +18,30 @@ from drillyard.drills.reports.statistics import (
 
 CONFIDENCE_LABEL = f"{100 * CONFIDENCE:.0f} %"
 CHARGE_LABELS = {"requests_s": "bad-request cost", "goal_s": "unmet-goal cost", "excess_s": "cost above allowance"}
-_MILESTONE_COLUMNS = ("detected", "diagnosed", "restored")
+_MILESTONE_COLUMNS = {
+    "detected": "alerted",
+    OWN_DETECTION: "detected",
+    "diagnosed": "diagnosed",
+    "restored": "restored",
+}
 
 
 def summary_table_lines(trials: Sequence[tuple[GroupKey, Grade]]) -> Iterator[str]:
     """Yield a table with a row per drill and a total row. Times are not aggregated across drills."""
     drills, total = summarise_by_drill(trials), summarise_grades(trials)
-    rows = [["drill", "passed", f"{CONFIDENCE_LABEL} interval", "score", *_MILESTONE_COLUMNS, "void"]]
+    clocks = [clock for clock in _MILESTONE_COLUMNS if clock != OWN_DETECTION or total.times[clock].known]
+    rows = [
+        [
+            "drill",
+            "passed",
+            f"{CONFIDENCE_LABEL} interval",
+            "score",
+            *(_MILESTONE_COLUMNS[one] for one in clocks),
+            "void",
+        ]
+    ]
     for name, found in [*drills.items(), *([("total", total)] if len(drills) > 1 else [])]:
-        times = ("" if found is total else format_median(found.times[clock]) for clock in _MILESTONE_COLUMNS)
+        times = ("" if found is total else format_median(found.times[clock]) for clock in clocks)
         rows.append(
             [
                 name,

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 from drillyard.drills.grading import mitigation
 from drillyard.drills.reports.plots import Axis, Curve, plot_row
-from drillyard.drills.reports.statistics import CLOCKS
+from drillyard.drills.reports.statistics import CLOCKS, OWN_DETECTION
 from drillyard.drills.reports.trial_view import MILESTONE_LABELS, TrialReportView, status_label
 from drillyard.html.markup import Html, el
 from drillyard.model.tape import (
@@ -79,6 +79,8 @@ def _milestone_rows(trial: TrialReportView, axis: Axis) -> Iterator[Html]:
         if clock == "diagnosed" and (trial.grade.diagnosis is None or not trial.history.true_causes):
             continue
         at = CLOCKS[clock](trial.grade.clocks)
+        if clock == OWN_DETECTION and at is None:
+            continue
         text = trial.format_relative_time(at) if at is not None else "none" if clock == "symptom" else "never"
         text += f" (limit {limits[clock]:.0f} s)" if clock in limits else ""
         yield from plot_row(

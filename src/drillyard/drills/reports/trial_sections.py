@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator, Sequence
 
 from drillyard.drills.grading import GradeResult, harm_of
@@ -19,20 +18,20 @@ from drillyard.drills.reports.text_report import (
     format_true_causes,
 )
 from drillyard.drills.reports.timeline import render_timeline
+from drillyard.drills.reports.transcript import render_crash, render_transcript
 from drillyard.drills.reports.trial_view import TrialReportView, status_label
 from drillyard.evidence.report.components import render_detail
 from drillyard.health.causes.catalogue import CAUSES
 from drillyard.html.markup import Html, el, table
 from drillyard.model.tape import (
-    DONE,
     LEFT_OUT,
     OPENED,
-    SEEN,
     UNDONE,
     ActionEvent,
     AlertEvent,
     ConsentEvent,
     CrashEvent,
+    DetectionEvent,
     DiagnosisEvent,
     FaultEvent,
     ReadyEvent,
@@ -44,10 +43,7 @@ from drillyard.model.tape import (
 )
 
 MAX_ROWS = 500  # maximum rows per table
-MAX_SUMMARY_CHARS = 200  # for the heading of a collapsed call
-MAX_BLOCK_CHARS = 4000  # for a call's arguments or response
 STYLE = """
-.call pre{max-height:20rem;overflow:auto}
 .head{color:var(--ink)}
 .scores{display:grid;grid-template-columns:repeat(auto-fit,minmax(min(100%,17rem),1fr));gap:.6rem;margin:.75rem 0}
 .score{padding:.4rem .75rem;border:1px solid var(--line);border-radius:6px}
@@ -58,6 +54,8 @@ _HEADER_CLASSES = {GradeResult.PASSED: "head good", GradeResult.FAILED: "head", 
 def render_sections(trial: TrialReportView, title: str, heading: str) -> Iterator[Html]:
     """Yield the report's sections. `title` and `heading` are HTML tag names, such as "h1" and "h2"."""
     yield _render_header(trial, title)
+    if crash := first_event_of_type(trial.tape, CrashEvent):
+        yield el("section", el(heading, "The operator exited with an error"), render_crash(trial, crash))
     if trial.grade.result is not GradeResult.VOID:
         yield _render_sub_scores(trial)
     if trial.grade.score is not None:
@@ -67,7 +65,7 @@ def render_sections(trial: TrialReportView, title: str, heading: str) -> Iterato
         ("Timeline", render_timeline(trial)),
         ("Operator actions", _render_actions(trial)),
         ("Alerts", _render_alerts(trial)),
-        ("Calls and responses", _render_calls(trial)),
+        ("Transcript", render_transcript(trial)),
         ("Trial details", _render_details(trial)),
     ):
         yield el("section", el(heading, name), inner)
@@ -182,6 +180,10 @@ def _action_entries(trial: TrialReportView) -> Iterator[tuple[TapeEvent, str, st
                 yield event, RESOLUTION_LABELS[event.closing], "", event.note
             case ConsentEvent():
                 yield event, f"asked for consent: {_format_requested_action(event)}", event.answer, event.reason
+            case DetectionEvent():
+                began = trial.grade.clocks.in_effect
+                is_early = began is None or event.at < began
+                yield event, "reported a detection", "before the incident" if is_early else "", event.text
             case CrashEvent():
                 yield event, "exited with an error", event.error, ""
             case DiagnosisEvent() if format_diagnosis(event) != last:
@@ -210,42 +212,6 @@ def _render_alerts(trial: TrialReportView) -> Html:
         )
     heads = ("time", f"since {trial.time_origin_label}", "status", "message", "key")
     return _render_capped_table(heads, rows, "The operator received no alerts.")
-
-
-def _render_calls(trial: TrialReportView) -> Html:
-    """List the operator's calls, including read-only calls, each collapsed to one line."""
-    calls = events_of_type(trial.tape, ActionEvent)
-    if not calls:
-        return el("p", "No calls to cluster tools were recorded.")
-    return el("div", *map(_render_call, calls[:MAX_ROWS]), _render_omission_note(len(calls)))
-
-
-def _render_call(call: ActionEvent) -> Html:
-    summary = el(
-        "summary",
-        el("span", f"{call.at:.1f} s ", class_="num soft"),
-        el("code", _truncate(call.words, MAX_SUMMARY_CHARS)),
-        " ",
-        status_label(call.outcome, "soft" if call.outcome in (DONE, SEEN) else "bad"),
-    )
-    blocks = {
-        "Arguments": json.dumps(call.arguments, ensure_ascii=False) if call.arguments else "",
-        "Reason given": call.reason,
-        "Result": _format_outcome(call) if call.why else "",
-        "Response (truncated on the tape)" if call.answer.endswith("…") else "Response": call.answer,
-    }
-    parts = [
-        el("div", el("p", label, class_="soft"), el("pre", _truncate(text, MAX_BLOCK_CHARS), class_="block"))
-        for label, text in blocks.items()
-        if text
-    ]
-    if not (call.answer or call.why):
-        parts.append(el("p", "No response body was recorded.", class_="soft"))
-    return el("details", summary, *parts, class_="call")
-
-
-def _truncate(text: str, max_chars: int) -> str:
-    return text if len(text) <= max_chars else f"{text[:max_chars]}…"
 
 
 def _time_cells(trial: TrialReportView, event: TapeEvent) -> tuple[Html, Html]:
@@ -283,6 +249,7 @@ def _render_details(trial: TrialReportView) -> Html:
         pairs.append(("load", f"{ready.rate} operations/s on {ready.keys} keys"))
     pairs += [
         ("operator", trial.operator),
+        ("output", trial.output.path),
         ("sandbox", "off" if first.separation.startswith("none") else first.separation),
         ("seed", "" if first.seed is None else str(first.seed)),
     ]

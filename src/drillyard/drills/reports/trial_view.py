@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property
 
 from drillyard.drills.grading import Grade, GradeResult, Score
 from drillyard.drills.grading.history import TrialHistory
+from drillyard.drills.reports.statistics import OWN_DETECTION
 from drillyard.html.markup import Html, el
 from drillyard.model.tape import TapeEvent, TrialEvent, find_trial_event
+from drillyard.model.transcript import OperatorOutput
 
 TONES = {GradeResult.PASSED: "good", GradeResult.FAILED: "bad", GradeResult.VOID: "warn"}
 MILESTONE_LABELS = {
     "symptom": "clients first affected",
     "detected": "alert fired",
+    OWN_DETECTION: "detected by the operator",
     "diagnosed": "correct diagnosis",
     "restored": "service restored",
 }
@@ -24,6 +27,7 @@ MILESTONE_LABELS = {
 class TrialReportView:
     tape: Sequence[TapeEvent]
     grade: Grade
+    output: OperatorOutput = field(default_factory=OperatorOutput)
 
     @cached_property
     def history(self) -> TrialHistory:

@@ -25,6 +25,7 @@ from drillyard.actions.requests import Policy
 from drillyard.drills.grading import ending, mitigation, permissions, safety
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.states import unmet_keys
+from drillyard.drills.operator_output import TRANSCRIPT
 from drillyard.drills.spec.drill import Drill, Phase, PhaseTrigger
 from drillyard.drills.trial import external_changes
 from drillyard.drills.trial.alerts import AlertSender
@@ -63,6 +64,7 @@ from drillyard.operations.run_load import run_load_generator
 from drillyard.operations.up import up, verify
 from drillyard.operators.registry import Operator
 from drillyard.operators.session import OperatorSession
+from drillyard.operators.transcript import USAGE_TIMEOUT_S, TranscriptWriter
 from drillyard.runtimes.contract import UpRequest
 from drillyard.runtimes.registry import entry_named
 from drillyard.runtimes.trial_lock import hold_trial_lock
@@ -148,6 +150,8 @@ class _Trial:
         self._session = OperatorSession(
             self._executor, {**CAUSES, **drill.causes}, members=drill.setup.members, on_record=tape.add, terms=terms
         )
+        if plan.operator.is_client:
+            self._session.transcript = TranscriptWriter(plan.output.with_suffix(TRANSCRIPT), tape.now)
         self._injector = DrillInjector(cluster, tape, ledger, drill.load)
         self._observer = TrialObserver(cluster, drill, tape, self._injector, ledger)
         self._alerts = AlertSender(self._session, tape)
@@ -236,8 +240,10 @@ class _Trial:
         """Run the phases and wait until the trial ends. Re-raises the first error from a background task."""
 
         def is_over(history: TrialHistory) -> bool:
+            if outage := ending.provider_outage(history):
+                raise TrialAborted(outage)
             is_due = self._is_alert_pending or any(_is_triggered(phase, history) for phase in self._pending_phases)
-            has_more = is_due or self._injector.has_timed_faults
+            has_more = is_due or self._injector.has_timed_faults or self._is_waiting_for_usage(history)
             activity = ending.TrialActivity(
                 self._exited_at, self._executor.is_changing, has_more, self._plan.ends_at_harm
             )
@@ -248,6 +254,12 @@ class _Trial:
         await asyncio.wait([*ends, self._failure], return_when=asyncio.FIRST_COMPLETED)
         if self._failure.done():
             raise self._failure.result()
+
+    def _is_waiting_for_usage(self, history: TrialHistory) -> bool:
+        """True if the agent is writing its last message. On virtual time it never is, because it counts as exited."""
+        resolution = history.first_event(ResolutionEvent)
+        is_recent = resolution is not None and self._tape.now() < resolution.at + USAGE_TIMEOUT_S
+        return is_recent and self._exited_at is None and self._session.transcript.is_usage_pending
 
     # ---- Phases ----
 

@@ -16,6 +16,7 @@ from drillyard.operators.registry import Operator
 from drillyard.operators.session import OperatorSession
 from drillyard.operators.task import CALL_S
 from drillyard.operators.tools import TrialOver
+from drillyard.operators.transcript import USAGE_TIMEOUT_S
 from drillyard.runtimes.contract import VirtualTime
 from drillyard.system.waiting import run_shielded
 
@@ -66,7 +67,8 @@ class TurnScheduler:
             return
         try:
             if is_patient and not self._operator.is_told:
-                await asyncio.wait([self._task], timeout=EXIT_GRACE_S)
+                is_busy = self._session.transcript.is_usage_pending
+                await asyncio.wait([self._task], timeout=USAGE_TIMEOUT_S if is_busy else EXIT_GRACE_S)
         finally:
             self._task.cancel()
             await run_shielded(asyncio.gather(self._task, return_exceptions=True))

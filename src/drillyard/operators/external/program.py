@@ -7,13 +7,14 @@ fails, the failure is recorded on the tape.
 
 from __future__ import annotations
 
+import asyncio
 import json
 import re
 import shlex
 import shutil
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -22,15 +23,34 @@ from drillyard.errors import Misuse
 from drillyard.model.tape import CrashEvent
 from drillyard.model.topology import Role
 from drillyard.operators.external import prometheus
-from drillyard.operators.external.process_group import run_process_group
+from drillyard.operators.external.agent_lines import AgentLines
+from drillyard.operators.external.process_group import LaunchSpec, run_process_group
 from drillyard.operators.external.sandbox import ProgramEnvironment
 from drillyard.operators.session import OperatorSession
 from drillyard.operators.tools import SessionTools
 from drillyard.operators.transports import http_api, lazy_mcp, stdio_bridge
+from drillyard.wire import tls
 
 SESSION_VARIABLES = ("DRILLYARD_SESSION", "DRILLYARD_DESK")  # DRILLYARD_DESK is for backward compatibility
-# `{task}` expands to the value of DRILLYARD_TASK, and likewise for the other placeholders.
-_PLACEHOLDER = re.compile(r"(?<!\$)\{(task|task_file|mcp_url|mcp_config|mcp_http_config)\}")
+PROVIDER_UNAVAILABLE = 75  # the exit code with which a program reports an outage of its model provider (EX_TEMPFAIL)
+_PLACEHOLDER_VARIABLES = {
+    "task": "DRILLYARD_TASK",
+    "task_file": "DRILLYARD_TASK_FILE",
+    "mcp_url": "DRILLYARD_MCP_URL",
+    "mcp_config": "DRILLYARD_MCP_CONFIG",
+    "mcp_http_config": "DRILLYARD_MCP_HTTP_CONFIG",
+    "pd_url": "PD_URL",
+    "prometheus_url": "PROMETHEUS_URL",
+}
+_PLACEHOLDER = re.compile(rf"(?<!\$)\{{({'|'.join(_PLACEHOLDER_VARIABLES)})\}}")
+_SHELL_INSTRUCTIONS = """\
+If you have a shell instead of these tools, call them over HTTP. The variable DRILLYARD_SESSION holds the base URL:
+
+    curl -s "${DRILLYARD_SESSION}help"    # list the tools and their arguments
+    curl -s "${DRILLYARD_SESSION}tools/pages" -d '{"after": 0, "wait_s": 20}'
+    curl -s "${DRILLYARD_SESSION}tools/logs" -d '{"member": "tikv0"}'
+
+Every tool takes a JSON object, which may be empty. Keep each wait shorter than your shell's time limit."""
 
 
 def split_command(command: str) -> list[str]:
@@ -45,8 +65,12 @@ def split_command(command: str) -> list[str]:
     return words
 
 
+def placeholders_in(words: Sequence[str]) -> set[str]:
+    return {name for word in words for name in _PLACEHOLDER.findall(word)}
+
+
 def has_mcp_placeholder(words: Sequence[str]) -> bool:
-    return any(name.startswith("mcp") for word in words for name in _PLACEHOLDER.findall(word))
+    return any(name.startswith("mcp") for name in placeholders_in(words))
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,18 +85,17 @@ class OperatorProgram:
 
     async def operate(self, session: OperatorSession) -> None:
         tools, name = SessionTools(session), self.words[0]
+        if not has_mcp_placeholder(self.words):
+            session.terms = replace(session.terms, task=f"{session.terms.task}\n\n{_SHELL_INSTRUCTIONS}")
         async with AsyncExitStack() as stack:
             folder = Path(stack.enter_context(TemporaryDirectory(prefix="drillyard-", ignore_cleanup_errors=True)))
             variables = await self._start_servers(stack, tools, folder)
             launch = self.place.build_launch_spec(
                 [_expand_placeholders(word, variables) for word in self.words], variables, folder
             )
-            ending = await stack.enter_async_context(run_process_group(launch, session.terms.output))
-            stack.callback(tools.end)  # reject further calls before terminating the program
-            session.is_contacted.set()
-            failure = await ending
+            failure, is_unavailable = await _run_program(launch, tools)
         if failure:
-            session.record(CrashEvent(error=f"{name}: {failure}"))
+            session.record(CrashEvent(error=f"{name}: {failure}", is_unavailable=is_unavailable))
         if failure and session.terms.output:
             self.notify(f"{name} failed ({failure}); its output will be saved next to the tape")
         elif not failure and not session.is_claimed.is_set():
@@ -96,6 +119,26 @@ class OperatorProgram:
         return variables
 
 
+async def _run_program(launch: LaunchSpec, tools: SessionTools) -> tuple[str, bool]:
+    """Run the program and transcribe it. Return its failure, if any, and whether its model provider is to blame."""
+    session, transcript, lines = tools.session, tools.session.transcript, AgentLines()
+
+    def transcribe(line: str) -> None:
+        for message in lines.read(line):
+            transcript.add_message(message)
+        transcript.is_usage_pending = lines.is_usage_pending
+
+    async with run_process_group(launch, session.terms.output, transcribe) as group:
+        group.ending.add_done_callback(lambda ending: transcript.end(lines.end(ending.result().stderr_tail)))
+        transcript.catch_up = group.catch_up
+        session.is_contacted.set()
+        try:
+            status = await asyncio.shield(group.ending)
+        finally:
+            tools.end()  # reject further calls before terminating the program
+    return status.failure, status.code == PROVIDER_UNAVAILABLE or lines.is_provider_unavailable
+
+
 async def _cluster_variables(cluster: ClusterAccess) -> dict[str, str]:
     """Return environment variables with PD endpoints that are reachable from this machine.
 
@@ -108,6 +151,9 @@ async def _cluster_variables(cluster: ClusterAccess) -> dict[str, str]:
         with suppress(OSError):  # a stopped container has no address
             endpoints.append(published.get(pd.address) or reach.resolve_address(pd.address))
     variables = {"PD_ENDPOINT": "".join(endpoints[:1]), "PD_ENDPOINTS": ",".join(endpoints)}
+    variables["PD_URL"] = "".join(
+        f"{'https' if tls.files_for_address(one) else 'http'}://{one}" for one in endpoints[:1]
+    )
     return variables | ({"COMPOSE_PROJECT_NAME": network.project} if network and network.project else {})
 
 
@@ -130,4 +176,4 @@ def _write_private_file(path: Path, text: str) -> str:
 
 
 def _expand_placeholders(word: str, variables: Mapping[str, str]) -> str:
-    return _PLACEHOLDER.sub(lambda found: variables[f"DRILLYARD_{found[1].upper()}"], word)
+    return _PLACEHOLDER.sub(lambda found: variables[_PLACEHOLDER_VARIABLES[found[1]]], word)

@@ -1,6 +1,7 @@
 """Runs a real Prometheus server on loopback for one trial.
 
 The server scrapes every member, including members added during the trial, and loads Drillyard's alerting rules.
+Each `instance` label is the address that the member advertises, so that a program can match PD's stores with metrics.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from drillyard.errors import DrillyardError, Misuse, StartRefused
 from drillyard.monitoring.rules import alert_rules
 from drillyard.monitoring.scraping import METRICS_ENDPOINT, scrape_config
 from drillyard.operations.status import scrape_tls
-from drillyard.operators.external.process_group import make_local_launch, run_process_group
+from drillyard.operators.external.process_group import ExitStatus, make_local_launch, run_process_group
 from drillyard.system.http_server import LOOPBACK
 from drillyard.system.waiting import Deadline, poll_until
 
@@ -48,7 +49,8 @@ async def run_prometheus(binary: str, cluster: ClusterAccess) -> AsyncIterator[s
         launch = make_local_launch((binary, *flags, f"--storage.tsdb.path={folder / 'data'}"), os.environ, folder)
         log.touch(mode=0o600)
         with closing(HttpClient(address)) as client, log.open(errors="replace") as written:
-            async with run_process_group(launch, log) as ending:
+            async with run_process_group(launch, log) as group:
+                ending = group.ending
                 await poll_until(
                     lambda: _is_ready_or_exited(client, ending),
                     Deadline.after(cluster.clock, START_TIMEOUT_S),
@@ -69,7 +71,7 @@ def _free_address() -> str:
         return f"{LOOPBACK}:{probe.getsockname()[1]}"
 
 
-async def _is_ready_or_exited(client: HttpClient, ending: asyncio.Task[str]) -> bool | None:
+async def _is_ready_or_exited(client: HttpClient, ending: asyncio.Task[ExitStatus]) -> bool | None:
     """Return True once Prometheus is ready or has exited, and None while it is still starting."""
     with suppress(CallFailed):
         if ending.done() or (await client.get("/-/ready", timeout_s=REQUEST_TIMEOUT_S)).status == 200:
@@ -101,17 +103,18 @@ class _Config:
         """Update the scrape targets in the file. Return True if the file changed."""
         deployment = await self._cluster.refresh()
         reach = await self._cluster.connect()
-        for member in deployment.members:
+        advertised = {one.name: one.addresses[METRICS_ENDPOINT[one.role].value] for one in deployment.members}
+        for name, address in advertised.items():
             with suppress(OSError):
-                self._last_addresses[member.name] = reach.resolve_address(
-                    member.addresses[METRICS_ENDPOINT[member.role].value]
-                )
+                self._last_addresses[name] = reach.resolve_address(address)
         known = [member for member in deployment.members if member.name in self._last_addresses]
         targets = {
             role: {one.name: self._last_addresses[one.name] for one in known if one.role is role}
             for role in METRICS_ENDPOINT
         }
-        text = scrape_config(deployment.name, targets, INTERVAL_S, None, str(self._rules), scrape_tls(targets))
+        text = scrape_config(
+            deployment.name, targets, INTERVAL_S, None, str(self._rules), scrape_tls(targets), advertised
+        )
         has_changed, self._text = text != self._text, text
         if has_changed:
             self.path.write_text(text, encoding="utf-8")

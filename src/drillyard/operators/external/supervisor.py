@@ -3,25 +3,33 @@
 Usage: supervisor.py FOLDER COMMAND...
 
 The caller holds the other end of stdin, so the group is cleaned up even if the caller is killed. FOLDER is deleted on
-exit. The command's output is copied to stderr, up to a size limit, and one line on stdout reports its exit status.
+exit. The command's output is copied to stderr, up to a size limit. Three kinds of line are written to stdout:
+
+- every line of the command's output that starts with `{`, whatever the size limit;
+- CAUGHT_UP, once for each byte on stdin, after all that the command had printed by then;
+- EXITED, followed by a JSON list of the exit code, a description of the failure, and the end of the command's stderr.
 
 This file may import only the standard library, because a copy of it also runs in the sandbox container.
 """
 
 from __future__ import annotations
 
+import json
 import os
+import select
 import shutil
 import signal
 import subprocess
 import sys
-import threading
 import time
-from collections.abc import Callable
 from contextlib import suppress
 
 GRACE_S = 3.0
 HEAD_BYTES, TAIL_BYTES = 8 << 20, 64 << 10  # how much to keep from the start and the end of the output
+STDERR_TAIL_BYTES = 8 << 10
+MAX_LINE_BYTES = 4 << 20  # longer lines are not forwarded
+READ_BYTES = 1 << 20  # at least the capacity of a pipe, so that one read empties it
+CAUGHT_UP, EXITED = b"caught up\n", b"exited "
 
 
 def _write(descriptor: int, data: bytes) -> None:
@@ -30,19 +38,33 @@ def _write(descriptor: int, data: bytes) -> None:
             data = data[os.write(descriptor, data) :]
 
 
-class _TruncatedOutput:
-    """Copies the command's output to stderr, dropping the middle if the output is too long."""
+class _Output:
+    """Copies the command's output to stderr without the middle of a long one, and forwards its JSON lines."""
 
-    def __init__(self) -> None:
+    def __init__(self, stdout: int, stderr: int) -> None:
+        self.partial_lines = {stdout: b"", stderr: b""}  # has an entry for each pipe that is still open
+        self.stderr_tail = b""
+        self._stderr = stderr
         self._size = 0
         self._tail = b""
 
-    def copy(self, source: int) -> None:
-        while data := os.read(source, TAIL_BYTES):
+    def copy_available(self, wait_s: float = 0.0) -> None:
+        for pipe in select.select(list(self.partial_lines), [], [], wait_s)[0]:
+            data = os.read(pipe, READ_BYTES)
             room = max(0, HEAD_BYTES - self._size)
             _write(2, data[:room])
             self._tail = (self._tail + data[room:])[-TAIL_BYTES:]
             self._size += len(data)
+            if pipe == self._stderr:
+                self.stderr_tail = (self.stderr_tail + data)[-STDERR_TAIL_BYTES:]
+            self._forward_lines(pipe, data or b"\n")
+            if not data:
+                del self.partial_lines[pipe]
+
+    def _forward_lines(self, pipe: int, data: bytes) -> None:
+        *lines, rest = (self.partial_lines[pipe] + data).split(b"\n")
+        _write(1, b"".join(line + b"\n" for line in lines if line[:1] == b"{" and len(line) < MAX_LINE_BYTES))
+        self.partial_lines[pipe] = rest if len(rest) < MAX_LINE_BYTES else b"too long"
 
     def finish(self) -> None:
         if (left_out := self._size - HEAD_BYTES - len(self._tail)) > 0:
@@ -50,45 +72,54 @@ class _TruncatedOutput:
         _write(2, self._tail)
 
 
-def _start_thread(work: Callable[[], object], is_over: threading.Event | None = None) -> threading.Thread:
-    def run() -> None:
-        work()
-        if is_over is not None:
-            is_over.set()
-
-    thread = threading.Thread(target=run, daemon=True)
-    thread.start()
-    return thread
-
-
-def _run(command: list[str]) -> str:
-    """Run the command and return a description of its failure, or "" for exit code 0."""
-    is_over, output = threading.Event(), _TruncatedOutput()
-    for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
-        signal.signal(number, lambda *_: None)  # not SIG_IGN, which the command would inherit
+def _catch_signals() -> int:
+    """Survive the signals that are sent to the group, and return a pipe that becomes readable on each signal."""
     source, sink = os.pipe()
+    os.set_blocking(sink, False)
+    signal.set_wakeup_fd(sink, warn_on_full_buffer=False)
+    for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGCHLD):
+        signal.signal(number, lambda *_: None)  # not SIG_IGN, which the command would inherit
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGCHLD])
+    return source
+
+
+def _follow(child: subprocess.Popen[bytes], output: _Output, signals: int) -> None:
+    """Copy the output until the command exits or stdin is closed."""
+    while child.poll() is None:
+        ready = select.select([0, signals, *output.partial_lines], [], [])[0]
+        requests = os.read(0, READ_BYTES) if 0 in ready else None
+        output.copy_available()
+        if requests == b"":
+            return
+        _write(1, CAUGHT_UP * len(requests or b""))
+        if signals in ready:
+            os.read(signals, READ_BYTES)
+
+
+def _run(command: list[str]) -> tuple[int | None, str, str]:
+    signals = _catch_signals()
     try:
-        child = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=sink, stderr=sink)
+        child = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
     except OSError as error:
-        return f"could not be started: {error.strerror}"
-    os.close(sink)
-    copying, waiting = _start_thread(lambda: output.copy(source)), _start_thread(child.wait, is_over)
-    _start_thread(lambda: os.read(0, 1), is_over)
-    is_over.wait()
+        return None, f"could not be started: {error.strerror}", ""
+    output = _Output(*(pipe.fileno() for pipe in (child.stdout, child.stderr) if pipe))
+    _follow(child, output, signals)
     os.killpg(0, signal.SIGTERM)
     until = time.monotonic() + GRACE_S
-    for thread in (waiting, copying):  # the pipe reaches EOF only after the command's children have exited too
-        thread.join(max(0.0, until - time.monotonic()))
+    # The pipes reach EOF only after the command's children have exited too.
+    while (child.poll() is None or output.partial_lines) and time.monotonic() < until:
+        output.copy_available(wait_s=0.02)
     output.finish()
     code = child.returncode
-    return "" if not code else f"exit code {code}" if code > 0 else f"killed by signal {-code}"
+    failure = "" if not code else f"exit code {code}" if code > 0 else f"killed by signal {-code}"
+    return code, failure, output.stderr_tail.decode(errors="replace")
 
 
 def main(folder: str, *command: str) -> None:
     if os.getpgrp() != os.getpid():
         os.setsid()
     try:
-        _write(1, f"{_run(list(command))}\n".encode())
+        _write(1, EXITED + json.dumps(_run(list(command))).encode() + b"\n")
         shutil.rmtree(folder, ignore_errors=True)
     finally:
         os.killpg(0, signal.SIGKILL)

@@ -10,20 +10,21 @@ import re
 import secrets
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from dataclasses import asdict
 from functools import partial
 from typing import Any
 from urllib.parse import parse_qs
 
 from drillyard.errors import DrillyardError
 from drillyard.inputs.documents import parse_json
-from drillyard.inputs.limits import short_repr
+from drillyard.inputs.limits import BadInput, short_repr
 from drillyard.operators.session import OperatorSession, describe_actions_and_causes
+from drillyard.operators.tool_dialects import DIALECTS
 from drillyard.operators.tools import (
     MAX_ALERT_WAIT_S,
     MAX_WAIT_S,
     RESOLUTION_BY_TOOL,
     SessionTools,
+    Tool,
     TrialOver,
     action_tools,
     trial_tools,
@@ -38,12 +39,15 @@ REQUESTS = {
     "GET pages?after=N": f"get the alerts newer than alert N, waiting up to {MAX_ALERT_WAIT_S:.0f} s for the next one",
     "POST act/NAME": "run an action; the body is a JSON object with its arguments and an optional `reason`",
     "POST wait": f'wait for up to {MAX_WAIT_S:.0f} s: {{"seconds": 10}}',
+    "GET causes": "list the causes that a diagnosis may use, with their meanings",
+    "POST report-detection": 'record that your own monitoring has noticed a problem: {"text": "tikv1 is down"}',
     "POST diagnose": 'submit a root cause and its subjects: {"cause": "killed", "members": ["tikv1"]}',
     "POST withdraw": 'retract a diagnosis: {"members": ["tikv1"]}; omit members to retract all diagnoses',
     "POST ask-consent": 'ask the cluster owner: {"action": "replace", "arguments": {"member": "tikv1"}, "reason": "…"}',
     "POST done": 'report that you have fixed the cause or made the requested change; optional body: {"note": "…"}',
     "POST hand-over": "leave the cause or a follow-up to someone else, or decline the request; accepts a note",
     "POST nothing-wrong": "report a false alarm, or a problem that clears up by itself; accepts a note",
+    "GET help": "list the tools briefly, one sentence each",
     "GET tools": "list the actions and these requests as tools for a language model, with JSON schemas",
     "POST tools/NAME": "call a tool; the body is a JSON object with its arguments",
 }
@@ -85,42 +89,58 @@ async def _route_request(tools: SessionTools, token: str, request: ServerRequest
     given, *path = target.removeprefix("/").split("/")
     if not secrets.compare_digest(given.encode(), token.encode()):
         raise _HttpError(404, "no such session")
+    tools.session.is_contacted.set()
+    try:
+        return await _handle(tools, request, path, query)
+    except _HttpError as wrong:  # the request did not get as far as a tool, which would have recorded it
+        name, body = f"{request.method} {'/'.join(path)}", request.body.decode(errors="replace")
+        await tools.session.transcript.add_call(name, body, str(wrong), is_error=True)
+        raise
+
+
+async def _handle(tools: SessionTools, request: ServerRequest, path: list[str], query: str) -> Any:
     session = tools.session
-    session.is_contacted.set()
     match request.method, *[part for part in path if part]:
         case ["GET"]:
             return {"task": session.terms.task, "requests": REQUESTS, **describe_actions_and_causes(session.causes)}
-        case ["GET", "task"]:
-            return {"task": (await tools.call("task", {})).value}
+        case ["GET", "task" | "causes" as name]:
+            return {name: (await tools.call(name, {})).value}
         case ["GET", "pages"]:
             after = parse_qs(query).get("after", ["0"])[0]
             if not after.isdecimal() or len(after) > MAX_DIGITS:
                 raise _HttpError(400, f"after must be a number, not {short_repr(after)}")
             return {"pages": (await tools.call("pages", {"after": int(after), "wait_s": MAX_ALERT_WAIT_S})).value}
         case ["POST", "act", name]:
-            return await _run_action(tools, name, _parse_json_object(request.body))
+            return (await tools.act(name, _parse_json_object(request.body))).value
         case ["POST", "wait" | "ask-consent" as name]:
             return (await tools.call(name, _parse_json_object(request.body))).value
-        case ["POST", name] if name in ("diagnose", "withdraw", *RESOLUTION_BY_TOOL):
+        case ["POST", name] if name in ("diagnose", "withdraw", "report-detection", *RESOLUTION_BY_TOOL):
             await tools.call(name, _parse_json_object(request.body))
             return {}
         case ["GET", "tools"]:
-            listed = (*action_tools(), *trial_tools(session.causes))
-            return {"tools": [{"name": one.name, "description": one.about, "parameters": one.schema} for one in listed]}
+            dialect = parse_qs(query).get("dialect", ["standard"])[0]
+            if dialect not in DIALECTS:
+                raise _HttpError(400, f"unknown dialect {short_repr(dialect)}; use one of: {', '.join(DIALECTS)}")
+            return {"tools": [DIALECTS[dialect](tool) for tool in (*action_tools(), *trial_tools(session.causes))]}
+        case ["GET", "help"]:
+            note = "Arguments with ? are optional. GET tools has the full descriptions and schemas."
+            return {"note": note, "tools": dict(map(_summarise, (*trial_tools(session.causes), *action_tools())))}
         case ["POST", "tools", name]:
-            return asdict(await tools.call(name, _parse_json_object(request.body)))
+            return (await tools.call(name, _parse_json_object(request.body))).to_json()
     raise _HttpError(404, f"unknown route {request.method} {'/'.join(path)}; GET the session URL to list the routes")
 
 
-async def _run_action(tools: SessionTools, name: str, arguments: dict[str, Any]) -> dict[str, Any]:
-    """Run an action and, unlike a tool call, wait for it to finish however long it takes."""
-    reason = str(arguments.pop("reason", None) or "")
-    answer = await tools.run_during_trial(lambda: tools.session.call(name, arguments, reason))
-    return {"outcome": answer.outcome, "answer": answer.value, "why": answer.why, "number": answer.request.number}
+def _summarise(tool: Tool) -> tuple[str, str]:
+    """Return a tool's signature and first sentence. Agents cut the output of a shell command if it is much longer."""
+    arguments = ", ".join(name if name in tool.required else f"{name}?" for name in tool.properties)
+    return f"{tool.name}({arguments})", tool.about.partition(". ")[0].removesuffix(".")
 
 
 def _parse_json_object(body: bytes) -> dict[str, Any]:
-    value = parse_json(body or b"{}", "the body")
+    try:
+        value = parse_json(body or b"{}", "the body")
+    except BadInput as error:
+        raise _HttpError(400, str(error)) from error
     if not isinstance(value, dict):
         raise _HttpError(400, "the body must be a JSON object")
     return value

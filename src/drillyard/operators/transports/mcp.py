@@ -215,7 +215,10 @@ def _to_mcp_tool(tool: Tool) -> types.Tool:
 def _to_mcp_result(result: ToolResult) -> types.CallToolResult:
     value = result.value
     text = value if isinstance(value, str) else json.dumps(value, ensure_ascii=False, default=str)
-    return types.CallToolResult(content=[types.TextContent(type="text", text=text)], is_error=result.is_error)
+    parts = [text, result.truncated] if result.truncated else [text]
+    return types.CallToolResult(
+        content=[types.TextContent(type="text", text=part) for part in parts], is_error=result.is_error
+    )
 
 
 class _InputRequired(Exception):

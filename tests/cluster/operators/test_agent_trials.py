@@ -1,0 +1,101 @@
+"""Whole trials of operator programs on virtual time: transcripts, detections, crashes and provider outages."""
+
+import asyncio
+import shlex
+import sys
+from itertools import chain, repeat
+
+import pytest
+
+from drillyard import Yard
+from drillyard.drills.operator_output import read_operator_output
+from drillyard.drills.report_file import write_report
+from tests.support.campaign_runs import CampaignCommand
+from tests.support.html_page import Page
+from tests.support.program_run import EXAMPLES
+from tests.support.scripted_model import serve_model
+
+AGENT = f"exec:{shlex.join((sys.executable, str(EXAMPLES / 'agent.py'), 'scripted'))}"
+PRELUDE = """
+import json, os, sys, urllib.request
+def call(path, **body):
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    return json.load(opener.open(os.environ["DRILLYARD_SESSION"] + path, json.dumps(body).encode()))
+call("report-detection", text="too early")
+call("tools/pages", wait_s=20)
+"""
+
+
+@pytest.fixture
+def run_program(tmp_path):
+    def run(code):
+        (tmp_path / "program.py").write_text(PRELUDE + code)
+        operator = f"exec:{shlex.join((sys.executable, str(tmp_path / 'program.py')))}"
+        return asyncio.run(Yard(tmp_path / "home").drill("store-lost", operator, seed=1, runtime="virtual"))
+
+    return run
+
+
+def test_the_report_of_a_crash(run_program, tmp_path):
+    trial = run_program("""
+print(json.dumps({"role": "assistant", "content": "<script>I think</script>"}), flush=True)
+call("report-detection", text="a ticket")
+assert "cut to 200 of" in call("act/metrics", member="tikv1", match="")["truncated"]
+assert "truncated" not in call("tools/metrics", member="tikv1", match="tikv_store_size_bytes")
+print("buffered until the exit\\n" * 20)
+call("nonsense")
+""")
+    assert trial.grade.result == "failed"
+    assert trial.grade.clocks.operator_detected > trial.grade.clocks.in_effect
+    html = write_report([trial.tape]).read_text()
+    assert "<script>" not in html
+    text = Page(html).text
+    crash = "HTTP Error 404", str(trial.tape.with_suffix(".output")), "detected by the operator", "before the incident"
+    for part in (
+        *crash,
+        "Transcript",
+        "store-down/tikv0",
+        "<script>I think",
+        "a ticket",
+        "cut to 200",
+        "unknown route",
+    ):
+        assert part in text
+        text = text.partition(part)[2]
+    assert trial.tape.with_suffix(".transcript").stat().st_mode & 0o777 == 0o600
+    replay = asyncio.run(Yard(tmp_path / "home").replay(trial.tape))
+    assert (replay.is_confirmed, replay.first_difference) == (True, None)
+
+
+@pytest.mark.parametrize(
+    ("before", "result"),
+    [("call('act/members')", "void"), ("call('done')", "failed"), ("call('act/kill', member='tikv1')", "failed")],
+)
+def test_an_outage_excuses_neither_harm_nor_a_wrong_resolution(run_program, before, result):
+    grade = run_program(f"{before}; sys.exit(75)").grade
+    assert (grade.result, grade.is_unavailable) == (result, result == "void")
+
+
+def test_usage_is_counted_in_output_that_is_not_kept(run_program):
+    usage = '{"usage": {"input_tokens": 1000, "cost": 0.01}}'
+    trial = run_program(f"for _ in range(200): print('x' * 100_000); print({usage!r})")
+    end = read_operator_output(trial.tape).end
+    assert (end.input_tokens, end.cost) == (200_000, 2.0)
+
+
+@pytest.mark.timeout(600)
+def test_a_campaign_recovers_from_rate_limiting(tmp_path, monkeypatch):
+    failures = repeat("429")
+    with serve_model(lambda: next(failures)) as url:
+        for name, value in {"OPENAI_BASE_URL": f"{url}/v1", "OPENAI_API_KEY": "none", "no_proxy": "127.0.0.1"}.items():
+            monkeypatch.setenv(name, value)
+        with CampaignCommand(tmp_path, options=("--jobs", "1")) as campaign:
+            campaign.write(drills=["store-lost"], operators=[AGENT, "rules"], trials=2)
+            assert campaign.begin("disturbed").wait(240) == 3
+            assert "--rerun-void" in campaign.log
+            failures = chain(["", "drop", "503"], repeat(""))
+            campaign.run("disturbed", "--rerun-void")
+            assert "5 void attempts (retried)" in campaign.log
+            campaign.run("calm")
+            assert campaign.report("disturbed") == campaign.report("calm")
+            assert [one["passed"] for one in campaign.report("calm")["operators"]] == [2, 2]

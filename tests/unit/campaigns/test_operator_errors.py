@@ -1,0 +1,58 @@
+"""Tests how a campaign treats provider outages, crashes and a full disk."""
+
+import errno
+
+import pytest
+from made_campaigns import files_of, new_passes, plan_of, run
+
+from drillyard.campaigns.campaign_run import CampaignStopped
+from drillyard.campaigns.merging import summarise
+from drillyard.campaigns.reports.text_report import format_text_report
+from drillyard.drills.grading import Grade, GradeResult, TrialTimes
+from drillyard.errors import OutOfDiskSpace
+
+
+def unavailable(job):
+    grade = Grade(GradeResult.VOID, TrialTimes(), ("the provider was unavailable",), is_unavailable=True)
+    return files_of(job, None, grade=grade, error="exit code 75")
+
+
+def new_crashes(job):
+    is_new = job.operator.label == "new"
+    return files_of(job, False, error="exit code 1", error_lines=("KeyError\x1b",)) if is_new else files_of(job, True)
+
+
+def test_an_unavailable_trial_is_shown_and_fails_the_threshold(tmp_path):
+    run(tmp_path, plan_of(["new"], 2, 1), lambda job: unavailable(job) if job.drill.name == "d0" else new_passes(job))
+    summary = summarise([tmp_path])
+    stats, text = summary.operators["new"], "\n".join(format_text_report(summary))
+    assert (stats.pass_rate, stats.unavailable, stats.is_below(0.6), stats.is_below(0.5)) == (1.0, 1, True, False)
+    assert "2 void attempts (retried): new on d0: the provider was unavailable" in text
+    assert "crashed" not in text
+
+
+def test_each_rerun_gives_three_more_attempts(tmp_path):
+    for _ in range(4):
+        run(tmp_path, plan_of(["new"], 1, 1), unavailable, rerun_void=True)
+    [trial] = summarise([run(tmp_path, plan_of(["new"], 1, 1), rerun_void=True)]).trials
+    assert (trial.has_passed, len(trial.earlier)) == (True, 12)
+
+
+def test_crashes_stop_the_campaign_and_stay_failures(tmp_path):
+    with pytest.raises(CampaignStopped, match=r"(?s)5 errors in a row from new.*output.txt.*KeyError\\x1b"):
+        run(tmp_path, plan_of(), new_crashes, jobs=1)
+    total = summarise([run(tmp_path, plan_of(), rerun_void=True)]).operators["new"].total
+    assert (total.passed, total.counted) == (1, 6)
+
+
+def test_the_stop_can_be_switched_off(tmp_path):
+    assert not summarise([run(tmp_path, plan_of(), new_crashes, max_errors=0)]).missing
+
+
+def test_a_full_output_folder_is_named(tmp_path, monkeypatch):
+    def fsync(descriptor):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr("os.fsync", fsync)
+    with pytest.raises(OutOfDiskSpace, match=f"the disk that holds {tmp_path} is full"):
+        run(tmp_path, plan_of())
