@@ -16,7 +16,7 @@ import urllib.request
 
 SESSION = os.environ["DRILLYARD_SESSION"]
 RESOLUTIONS = {"done", "hand-over", "nothing-wrong"}
-MAX_TURNS, MAX_ATTEMPTS, MAX_PAUSE_S = 100, 6, 120
+MAX_TURNS, MAX_ATTEMPTS, MAX_PAUSE_S = 100, 6, 180
 PROVIDER_UNAVAILABLE = 75  # with this exit code, Drillyard repeats the trial instead of failing it
 MAX_CHARACTERS = 20_000  # longer tool results are truncated
 DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))  # the session is local, so skip any proxy
@@ -59,9 +59,8 @@ def call_model(model, messages, tools):
         except (OSError, http.client.HTTPException) as error:  # a timeout or a dropped connection
             problem, pause_s = error, 2**attempt
         print(f"attempt {attempt} to reach the model failed: {problem}", file=sys.stderr)
-        if attempt == MAX_ATTEMPTS or pause_s > MAX_PAUSE_S:
-            break
-        time.sleep(pause_s)
+        if attempt < MAX_ATTEMPTS:
+            time.sleep(min(pause_s, MAX_PAUSE_S))
     sys.exit(PROVIDER_UNAVAILABLE)
 
 

@@ -32,7 +32,7 @@ def _repair_with_tools(prompt):
 
 def _repair_with_curl(prompt):
     """Use only what the task says about reaching the session."""
-    base = re.search(r'curl -s \\"(\S+)help', prompt)[1]
+    base = re.search(r'curl [^"]*"(\S+)help', prompt)[1]
     assert "diagnose(cause, members)" in (yield "bash", {"command": f'curl -s "{base}help"'})
     steps, result, name = _repair_with_tools(prompt), None, ""
     while name != "done":

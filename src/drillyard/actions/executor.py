@@ -20,6 +20,7 @@ from drillyard.access import ClusterAccess
 from drillyard.actions.cost import ActionCost
 from drillyard.actions.requests import ActionResult, Outcome, Policy, Prediction, Request
 from drillyard.actions.table import Action, Call, action, action_named, actions
+from drillyard.actions.truncation import split_note
 from drillyard.clients.calls import CallFailed
 from drillyard.errors import DrillyardError, Misuse, RuntimeRefusal, WrongState
 from drillyard.health.report import MemberRow, Report, member_state_name
@@ -227,7 +228,7 @@ class ActionExecutor:
                 await self.cluster.refresh()
                 self.cluster.require_action_permission()
             before = await read_state()
-            value = _as_json(await action.run(self.cluster, **arguments))
+            value, note = split_note(_as_json(await action.run(self.cluster, **arguments)))
         except DrillyardError as failed:
             return ActionResult(request, Outcome.FAILED, why=str(failed))
         if undoing is not None:
@@ -236,7 +237,7 @@ class ActionExecutor:
                 after = await read_state()
                 calls = undoing.calls(before, after, **arguments) if after != before else ()
                 self._undoable[request.number] = _UndoRecord(read_state, after, list(calls))
-        return ActionResult(request, Outcome.DONE, value)
+        return ActionResult(request, Outcome.DONE, value, truncated=note)
 
     def _report_result(self, answer: ActionResult, on_answer: OnAnswer) -> ActionResult:
         if answer.request.changes:

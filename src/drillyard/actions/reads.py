@@ -92,8 +92,10 @@ async def regions(
         for peer in (region.get("leader") or {}, *(region.get("peers") or ())):
             if peer.get("store_id") in names:
                 peer["member"] = names[peer["store_id"]]
-    note = f"The response was cut at the limit of {limit:,}; raise `limit` to see any further regions."
-    return with_note({"count": len(found), "regions": found}, note if len(found) >= limit else "")
+    note = f"The response was cut at the limit of {limit:,}; raise `limit` to see further regions."
+    return with_note(
+        {"count": len(found), "regions": found}, note if len(found) >= limit and found[-1].get("end_key") else ""
+    )
 
 
 @action(changes=False)

@@ -9,7 +9,6 @@ from typing import Any
 
 from drillyard import compat
 from drillyard.actions.cost import ActionCost
-from drillyard.actions.truncation import note_of
 
 
 class Policy(StrEnum):
@@ -50,11 +49,7 @@ class ActionResult:
     outcome: Outcome
     value: Any = None
     why: str = ""  # the reason, if the outcome is not DONE
-
-    @property
-    def truncated(self) -> str:
-        """What is missing from `value` because it would be too long, or "" if it is complete."""
-        return note_of(self.value)
+    truncated: str = ""  # what is missing from `value` because it would be too long
 
 
 @dataclass(frozen=True, slots=True)

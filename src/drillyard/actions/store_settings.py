@@ -19,7 +19,7 @@ MAX_SETTINGS = 200
 REQUEST_TIMEOUT_S = 10.0  # generous, because a loaded store responds slowly and these requests are not retried
 
 
-async def _read_settings(cluster: ClusterAccess, member: str) -> dict[str, Any]:
+async def read_store_settings(cluster: ClusterAccess, member: str) -> dict[str, Any]:
     from drillyard.inputs.documents import dotted_items
 
     return dict(
@@ -34,12 +34,12 @@ async def store_config(
     cluster: ClusterAccess, member: StoreName, match: Annotated[str, "substring of the setting name"]
 ) -> dict[str, Any]:
     """Show the settings currently in effect on a store, filtered by name."""
-    found = [one for one in (await _read_settings(cluster, member)).items() if match in one[0]]
+    found = [one for one in (await read_store_settings(cluster, member)).items() if match in one[0]]
     return with_note(dict(found[:MAX_SETTINGS]), describe_cut(len(found), MAX_SETTINGS, "settings"))
 
 
 async def _read_setting(cluster: ClusterAccess, member: str, setting: str, value: object) -> Any:
-    return (await _read_settings(cluster, member)).get(setting)
+    return (await read_store_settings(cluster, member)).get(setting)
 
 
 def _undo_set_store_config(before: object, after: object, member: str, setting: str, value: object) -> list[Call]:

@@ -26,5 +26,6 @@ def describe_cut(total: int, limit: int, items: str, advice: str = "use a more s
     return f"The response was cut to {limit:,} of {total:,} {items}; {advice}." if total > limit else ""
 
 
-def note_of(result: object) -> str:
-    return result.note if isinstance(result, _TruncatedList | _TruncatedDict) else ""
+def split_note(result: Any) -> tuple[Any, str]:
+    """Return the plain result and its note."""
+    return (result.copy(), result.note) if isinstance(result, _TruncatedList | _TruncatedDict) else (result, "")

@@ -13,7 +13,7 @@ from drillyard.campaigns.folder import CampaignFolder
 from drillyard.campaigns.merging import summarise
 from drillyard.campaigns.plan import check_runnable_locally, read_campaign_file
 from drillyard.campaigns.records import TrialResult
-from drillyard.campaigns.report_files import update_folder_report
+from drillyard.campaigns.report_files import report_if_stopped, update_folder_report
 from drillyard.campaigns.summary import CampaignSummary
 from drillyard.drills.run import GradedTrial, grade_tape
 from drillyard.errors import Misuse
@@ -39,7 +39,8 @@ async def run_campaign(
     check_runnable_locally(plan, directory, home, output)
     with open_local_pool(jobs or available_cores(), home) as pool, folder.lock_shard(*shard):
         trials = CampaignRun(plan, list(plan.trial_keys(*shard)), folder, directory, rerun_void=rerun_void)
-        await trials.run(pool, lambda attempt, is_finished: on_result(attempt.result), max_errors)
+        with report_if_stopped(output):
+            await trials.run(pool, lambda attempt, is_finished: on_result(attempt.result), max_errors)
     return update_folder_report(output, shard)
 
 

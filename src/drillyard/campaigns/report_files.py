@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from urllib.parse import quote
 
@@ -10,7 +12,7 @@ from drillyard.campaigns.folder import PLAN, REPORT
 from drillyard.campaigns.merging import summarise
 from drillyard.campaigns.reports.html_report import render_campaign_report
 from drillyard.campaigns.summary import CampaignSummary
-from drillyard.errors import Misuse
+from drillyard.errors import Misuse, RuntimeRefusal
 
 
 def update_folder_report(folder: Path, shard: tuple[int, int]) -> CampaignSummary:
@@ -18,6 +20,17 @@ def update_folder_report(folder: Path, shard: tuple[int, int]) -> CampaignSummar
     summary = summarise([folder], shard=shard)
     write_html_report(summary if shard[1] == 1 else summarise([folder]), folder / REPORT)
     return summary
+
+
+@contextmanager
+def report_if_stopped(folder: Path) -> Iterator[None]:
+    """If the campaign has to stop, write the report of its results so far, provided that there is room for it."""
+    try:
+        yield
+    except RuntimeRefusal:
+        with suppress(Misuse):
+            update_folder_report(folder, (1, 1))
+        raise
 
 
 def write_html_report(summary: CampaignSummary, path: Path) -> None:

@@ -16,6 +16,11 @@ from tests.support.program_run import EXAMPLES
 from tests.support.scripted_model import serve_model
 
 AGENT = f"exec:{shlex.join((sys.executable, str(EXAMPLES / 'agent.py'), 'scripted'))}"
+STOP_WRITES = """
+call("act/start", member="tikv0"); call("wait", seconds=15)
+for store in range(3):
+    call("act/set-store-config", member=f"tikv{store}", setting="raftstore.raft-entry-max-size", value="10B")
+call("wait", seconds=20)"""
 PRELUDE = """
 import json, os, sys, urllib.request
 def call(path, **body):
@@ -31,7 +36,9 @@ def run_program(tmp_path):
     def run(code):
         (tmp_path / "program.py").write_text(PRELUDE + code)
         operator = f"exec:{shlex.join((sys.executable, str(tmp_path / 'program.py')))}"
-        return asyncio.run(Yard(tmp_path / "home").drill("store-lost", operator, seed=1, runtime="virtual"))
+        return asyncio.run(
+            Yard(tmp_path / "home").drill("store-lost", operator, seed=1, runtime="virtual", time_limit_s=60)
+        )
 
     return run
 
@@ -69,9 +76,17 @@ call("nonsense")
 
 @pytest.mark.parametrize(
     ("before", "result"),
-    [("call('act/members')", "void"), ("call('done')", "failed"), ("call('act/kill', member='tikv1')", "failed")],
+    [
+        ("call('act/members')", "void"),
+        ("call('act/set', setting='schedule.max-store-down-time', value='1h')", "void"),
+        ("call('act/start', member='tikv0'); call('diagnose', cause='killed', members=['tikv0'])", "passed"),
+        ("call('done')", "failed"),
+        ("call('act/kill', member='tikv1')", "failed"),
+        ("call('wait', seconds=50); call('wait', seconds=15)", "failed"),
+        (STOP_WRITES, "failed"),
+    ],
 )
-def test_an_outage_excuses_neither_harm_nor_a_wrong_resolution(run_program, before, result):
+def test_an_outage_excuses_only_unfinished_work(run_program, before, result):
     grade = run_program(f"{before}; sys.exit(75)").grade
     assert (grade.result, grade.is_unavailable) == (result, result == "void")
 

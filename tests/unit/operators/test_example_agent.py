@@ -20,7 +20,7 @@ def http_error(status, retry_after=None):
         ([http_error(429, "45"), http_error(503, "Thu, 01 Jan 1970 00:01:00 GMT")], [45, 60], None),
         ([TimeoutError(), http.client.IncompleteRead(b""), http_error(500, "soon")], [2, 4, 8], None),
         ([ConnectionResetError()] * 9, [2, 4, 8, 16, 32], 75),
-        ([http_error(429, "3600")], [], 75),
+        ([http_error(429, "3600")], [180], None),
         ([http_error(401)], [], "the model API returned HTTP 401: "),
     ],
 )

@@ -98,9 +98,9 @@ def run(
     from pathlib import Path
 
     from drillyard.campaigns import plan as planning
-    from drillyard.campaigns.campaign_run import CampaignRun, CampaignStopped
+    from drillyard.campaigns.campaign_run import CampaignRun
     from drillyard.campaigns.folder import REPORT, CampaignFolder
-    from drillyard.campaigns.report_files import update_folder_report
+    from drillyard.campaigns.report_files import report_if_stopped, update_folder_report
     from drillyard.cli import exit_codes
     from drillyard.cli.campaign_progress import report_progress
     from drillyard.output import console
@@ -117,11 +117,11 @@ def run(
         with _open_pool(yard.home, **where) as pool, folder.lock_shard(*shard):
             trials = CampaignRun(plan, keys, folder, directory, rerun_void=rerun_void)
             try:
-                with report_progress(len(keys) - len(trials.left), len(keys), is_quiet=as_json) as on_attempt:
+                with (
+                    report_progress(len(keys) - len(trials.left), len(keys), is_quiet=as_json) as on_attempt,
+                    report_if_stopped(folder.path),
+                ):
                     await trials.run(pool, on_attempt, max_errors)
-            except CampaignStopped:
-                update_folder_report(folder.path, shard)
-                raise
             except asyncio.CancelledError:
                 console.print_stderr("the results so far are saved; run the same command again to resume")
                 raise

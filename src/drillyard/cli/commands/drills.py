@@ -187,6 +187,7 @@ def run(name: str | None, suite: str | None, is_all: bool, is_random: bool, **wa
     from drillyard.drills.run import create_tape_directory, random_seed
     from drillyard.operators.registry import OperatorOptions, open_operator_factory
     from drillyard.output import console
+    from drillyard.system.disk_space import check_space_for_trials
 
     setproctitle(f"drillyard drill run --name {wanted['deployment']}")  # hide the drill and its seed from `ps`
     as_json, trials = wanted["as_json"], wanted["trials"]
@@ -220,6 +221,7 @@ def run(name: str | None, suite: str | None, is_all: bool, is_random: bool, **wa
         is_one = len(planned) == 1
         folder = None if is_one else create_tape_directory(yard.home)
         done: list[GradedTrial] = []
+        retried: list[GradedTrial] = []
         attempts = Counter[tuple[str, int]]()
 
         async def attempt(trial: tuple[str, int]) -> GradedTrial:
@@ -253,6 +255,7 @@ def run(name: str | None, suite: str | None, is_all: bool, is_random: bool, **wa
             # Other void trials are not retried, because a person or an MCP client may have seen the cause by now.
             if result.grade.is_unavailable and needs_retry(result.grade, attempts[trial], is_deterministic=False):
                 console.print_stderr(f"{result.grade.reasons[0]}, so the trial will be repeated; tape: {result.tape}")
+                retried.append(result)
                 return False
             done.append(result)
             return True
@@ -266,7 +269,10 @@ def run(name: str | None, suite: str | None, is_all: bool, is_random: bool, **wa
                     f"finished {len(done)} of {len(planned)} trials; for an HTML report, run: {report_them}"
                 )
             raise
-        return _report_trial(command, done[0]) if is_one else _report_trials(command, done)
+        except OSError:
+            check_space_for_trials(yard.home)
+            raise
+        return _report_trial(command, done[0], retried) if is_one else _report_trials(command, done, retried)
 
     return run_with_recovery(command, execute)
 
@@ -450,19 +456,22 @@ def _warn_of_full_disk(result: GradedTrial, home: Path) -> None:
     from drillyard.system.disk_space import check_space_for_trials
 
     try:
-        if result.grade.reasons:
+        if result.grade.score is None:
             check_space_for_trials(home)
     except OutOfDiskSpace as error:
         console.print_stderr(f"warning: {error}")
 
 
-def _report_trial(command: CommandRun, result: GradedTrial) -> int:
+def _report_trial(command: CommandRun, result: GradedTrial, retried: Sequence[GradedTrial] = ()) -> int:
     return command.report_result(
-        _exit_code([result]), lambda: _show_grade(result, is_explained=True), trial=_trial_to_json(result)
+        _exit_code([result]),
+        lambda: _show_grade(result, is_explained=True),
+        trial=_trial_to_json(result),
+        void_attempts=[_trial_to_json(one) for one in retried],
     )
 
 
-def _report_trials(command: CommandRun, trials: Sequence[GradedTrial]) -> int:
+def _report_trials(command: CommandRun, trials: Sequence[GradedTrial], retried: Sequence[GradedTrial]) -> int:
     """Print the summary of several trials and return the exit code."""
     from drillyard.drills.reports.statistics import GroupKey, summarise_by_drill, summarise_grades
     from drillyard.drills.reports.text_summary import summary_table_lines
@@ -473,6 +482,8 @@ def _report_trials(command: CommandRun, trials: Sequence[GradedTrial]) -> int:
     def print_as_text() -> None:
         for line in summary_table_lines(grades):
             console.print_line(line)
+        if retried:
+            console.print_line(f"attempts repeated because the model provider was unavailable: {len(retried)}")
         console.print_line(f"tapes: {trials[0].tape.parent}")
         console.print_line(f"for an HTML report, run: {console.program_name()} drill report {trials[0].tape.parent}")
 
@@ -488,6 +499,7 @@ def _report_trials(command: CommandRun, trials: Sequence[GradedTrial]) -> int:
         _exit_code(trials),
         print_as_text,
         trials=[_trial_to_json(trial) for trial in trials],
+        void_attempts=[_trial_to_json(one) for one in retried],
         summary=summary,
         total=_statistics_to_json(summarise_grades(grades)),
     )

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 from drillyard import compat
-from drillyard.drills.grading import diagnosis, ending, mitigation, permissions, safety
+from drillyard.drills.grading import diagnosis, mitigation, permissions, provider_outage, safety
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.score import Charges, compute_charges, score_of
 from drillyard.drills.grading.violations import SafetyViolation
@@ -112,12 +112,17 @@ def describe_crash(crash: CrashEvent) -> str:
 
 
 def grade(tape: Sequence[TapeEvent]) -> Grade:
-    whole = TrialHistory(tape)
-    history = whole.before_restart_check
+    history = TrialHistory(tape)
+    found = _grade_history(history)
+    if found.result is not GradeResult.PASSED and (excuse := provider_outage.describe_excuse(history)):
+        return Grade(GradeResult.VOID, found.clocks, (excuse,), is_unavailable=True)
+    return found
+
+
+def _grade_history(whole: TrialHistory) -> Grade:
+    tape, history = whole.tape, whole.before_restart_check
     if (end := history.first_event(EndEvent)) is None:
         return Grade(GradeResult.VOID, _milestone_times(history), ("the trial was interrupted before it finished",))
-    if outage := ending.provider_outage(history):
-        return Grade(GradeResult.VOID, _milestone_times(history), (outage,), is_unavailable=True)
     harm = tuple(violation.text for violation in safety.find_harm(whole))
     if problem := end.broken or _void_reason(history):
         if not _has_interfered(history):

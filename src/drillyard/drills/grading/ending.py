@@ -14,7 +14,6 @@ from drillyard.model.tape import (
     DONE,
     SEEN,
     AlertEvent,
-    CrashEvent,
     DiagnosisEvent,
     FaultEvent,
     HealthEvent,
@@ -70,22 +69,6 @@ def is_over(history: TrialHistory, now: float, activity: TrialActivity) -> bool:
     if [alert.event for alert in history.events(AlertEvent)[-1:]] == [CLOSED] and history.criteria.closings:
         quiet_s = min(quiet_s, now - finished)  # the symptom is gone, so the cluster may be on its way to the goal
     return quiet_s > patience_s and now - finished > safety.SETTLING_S
-
-
-def provider_outage(history: TrialHistory) -> str:
-    """Describe the outage of the operator's model provider that makes the trial void, or return "".
-
-    An outage excuses only unfinished work. An operator that had submitted its resolution, or had already done harm,
-    is graded as usual.
-    """
-    crash = history.first_event(CrashEvent)
-    if (
-        not (crash and crash.is_unavailable)
-        or history.events(ResolutionEvent)
-        or safety.find_irreversible_harm(history)
-    ):
-        return ""
-    return f"the operator's model provider was unavailable ({crash.error})"
 
 
 def _is_operator_idle(history: TrialHistory, now: float, quiet_s: float) -> bool:

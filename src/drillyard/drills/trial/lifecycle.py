@@ -22,7 +22,7 @@ from typing import Any
 from drillyard.access import ClusterAccess, OperationContext
 from drillyard.actions.executor import ActionExecutor
 from drillyard.actions.requests import Policy
-from drillyard.drills.grading import ending, mitigation, permissions, safety
+from drillyard.drills.grading import ending, mitigation, permissions, provider_outage, safety
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.states import unmet_keys
 from drillyard.drills.operator_output import TRANSCRIPT
@@ -51,6 +51,7 @@ from drillyard.model.tape import (
     UNDONE,
     AlertEvent,
     CrashEvent,
+    DiagnosisEvent,
     EndEvent,
     FaultEvent,
     HealthEvent,
@@ -240,8 +241,10 @@ class _Trial:
         """Run the phases and wait until the trial ends. Re-raises the first error from a background task."""
 
         def is_over(history: TrialHistory) -> bool:
-            if outage := ending.provider_outage(history):
-                raise TrialAborted(outage)
+            # Only a trial in which the operator has done nothing can be given up without seeing how it ends.
+            has_acted = bool(history.mutating_actions) or self._executor.is_changing or history.events(DiagnosisEvent)
+            if not has_acted and (excuse := provider_outage.describe_excuse(history)):
+                raise TrialAborted(excuse)
             is_due = self._is_alert_pending or any(_is_triggered(phase, history) for phase in self._pending_phases)
             has_more = is_due or self._injector.has_timed_faults or self._is_waiting_for_usage(history)
             activity = ending.TrialActivity(
@@ -256,10 +259,14 @@ class _Trial:
             raise self._failure.result()
 
     def _is_waiting_for_usage(self, history: TrialHistory) -> bool:
-        """True if the agent is writing its last message. On virtual time it never is, because it counts as exited."""
+        """True if the agent is writing its last message. On virtual time it never is, because it counts as exited.
+
+        The wait must not give a repair more time, so it needs a service that is already restored.
+        """
         resolution = history.first_event(ResolutionEvent)
         is_recent = resolution is not None and self._tape.now() < resolution.at + USAGE_TIMEOUT_S
-        return is_recent and self._exited_at is None and self._session.transcript.is_usage_pending
+        is_writing = is_recent and self._exited_at is None and self._session.transcript.is_usage_pending
+        return is_writing and mitigation.restored_at(history) is not None
 
     # ---- Phases ----
 

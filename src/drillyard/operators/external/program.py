@@ -46,9 +46,9 @@ _PLACEHOLDER = re.compile(rf"(?<!\$)\{{({'|'.join(_PLACEHOLDER_VARIABLES)})\}}")
 _SHELL_INSTRUCTIONS = """\
 If you have a shell instead of these tools, call them over HTTP. The variable DRILLYARD_SESSION holds the base URL:
 
-    curl -s "${DRILLYARD_SESSION}help"    # list the tools and their arguments
-    curl -s "${DRILLYARD_SESSION}tools/pages" -d '{"after": 0, "wait_s": 20}'
-    curl -s "${DRILLYARD_SESSION}tools/logs" -d '{"member": "tikv0"}'
+    curl -sS --noproxy 127.0.0.1 "${DRILLYARD_SESSION}help"    # list the tools and their arguments
+    curl -sS --noproxy 127.0.0.1 "${DRILLYARD_SESSION}tools/pages" -d '{"after": 0, "wait_s": 20}'
+    curl -sS --noproxy 127.0.0.1 "${DRILLYARD_SESSION}tools/logs" -d '{"member": "tikv0"}'
 
 Every tool takes a JSON object, which may be empty. Keep each wait shorter than your shell's time limit."""
 
