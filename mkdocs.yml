@@ -65,6 +65,7 @@ nav:
   - How-to guides:
       - Connect a client: guides/connect-clients.md
       - Inject faults: guides/inject-faults.md
+      - Use the dashboard: guides/dashboard.md
       - Evaluate an agent: guides/evaluate-an-agent.md
       - Run existing agents: guides/run-existing-agents.md
       - Compare agents: guides/compare-agents.md

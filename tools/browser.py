@@ -90,12 +90,15 @@ class Browser:
         elif method in ("Runtime.consoleAPICalled", "Runtime.exceptionThrown", "Log.entryAdded"):
             self.complaints.append(json.dumps(params))
 
-    def load_page(self, url: str, width: int, height: int = 900, scheme: str = "light") -> None:
-        """Load a page at the given viewport size, after clearing the recorded console messages and requests."""
+    def set_screen(self, width: int, height: int = 900, scheme: str = "light") -> None:
         self.send_command(
             "Emulation.setDeviceMetricsOverride", width=width, height=height, deviceScaleFactor=1, mobile=False
         )
         self.send_command("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": scheme}])
+
+    def load_page(self, url: str, width: int, height: int = 900, scheme: str = "light") -> None:
+        """Load a page at the given viewport size, after clearing the recorded console messages and requests."""
+        self.set_screen(width, height, scheme)
         self._is_loaded = False
         self.complaints.clear()
         self.requests.clear()

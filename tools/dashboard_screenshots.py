@@ -1,53 +1,53 @@
-"""Take the dashboard screenshots in docs/shots/, which show a cluster under load just after a store is killed."""
+"""Take the dashboard screenshots in docs/shots/, by practising a drill in which one store has a slow disk."""
 
 from __future__ import annotations
 
-import os
-import signal
 import subprocess
 import time
 from collections.abc import Collection, Mapping
 from pathlib import Path
 
-from tools.browser import Browser, browser
+from tools.browser import browser
+from tools.dashboard_page import DashboardPage
 
-SIZES = {"web": (1280, 1000, "light"), "web-phone": (390, 844, "dark")}
-BEFORE_S, AFTER_S = 30, 8  # seconds of load to show before and after the kill
-TIMEOUT_S = 60
-OUTAGE_IS_SHOWN = "state.head?.cost?.includes('could not write')"
+SIZES = {
+    "web": (1280, 780, "light"),
+    "web-metrics": (1280, 780, "dark"),
+    "web-phone": (390, 844, "dark"),
+    "web-report": (1280, 1150, "light"),
+}
+INCIDENT_S = 25  # how much of the incident the charts show
 
 
 def take_screenshots(names: Collection[str], folder: Path, root: Path, environment: Mapping[str, str]) -> None:
-    """Take the named screenshots. A cluster must already be running in the DRILLYARD_HOME set in `environment`."""
-    load = subprocess.Popen(
-        ["./yard", "load", "--rate", "50", "--keys", "100"], cwd=root, env=environment, stdout=subprocess.DEVNULL
-    )
-    web = subprocess.Popen(["./yard", "web"], cwd=root, env=environment, stdout=subprocess.PIPE, text=True)
-    assert web.stdout is not None
-    try:
-        address = web.stdout.readline().split()[-1]
-        with browser() as page:
-            page.send_command("Emulation.setScrollbarsHidden", hidden=True)
-            page.load_page(address, 1280)
-            time.sleep(BEFORE_S)
-            os.kill(page.evaluate("state.members.find(m => m.role === 'tikv' && m.leads).pid"), signal.SIGKILL)
-            _wait_for_condition(page, OUTAGE_IS_SHOWN)
-            time.sleep(AFTER_S)
-            for name in names:
-                width, height, scheme = SIZES[name]
-                page.load_page(address, width, height, scheme)
-                _wait_for_condition(page, OUTAGE_IS_SHOWN)
-                page.evaluate("moveTimeline('in')")
-                (folder / f"{name}.png").write_bytes(page.screenshot(is_whole=False))
-    finally:
-        for process in (load, web):
-            process.kill()
-            process.wait()
+    command = "./yard", "practice", "slow-store", "--seed", "1", "--no-browser"
+    with subprocess.Popen(command, cwd=root, env=environment, stdout=subprocess.PIPE, text=True) as practice:
+        assert practice.stdout is not None
+        try:
+            with browser() as chromium:
+                _play(DashboardPage(chromium), practice.stdout.readline().split()[-1], names, folder)
+        finally:
+            practice.terminate()
 
 
-def _wait_for_condition(page: Browser, expression: str) -> None:
-    deadline = time.monotonic() + TIMEOUT_S
-    while not page.evaluate(expression):
-        if time.monotonic() > deadline:
-            raise SystemExit(f"timed out waiting for this condition in the dashboard: {expression}")
-        time.sleep(0.1)
+def _play(page: DashboardPage, address: str, names: Collection[str], folder: Path) -> None:
+    def capture(name: str) -> None:
+        page.browser.set_screen(*SIZES[name])
+        time.sleep(1)
+        if name in names:
+            (folder / f"{name}.png").write_bytes(page.browser.screenshot(is_whole=False))
+
+    page.browser.send_command("Emulation.setScrollbarsHidden", hidden=True)
+    page.browser.load_page(address, 1280)
+    page.see("firing")
+    time.sleep(INCIDENT_S)
+    capture("web-phone")
+    capture("web")
+    page.open_view("Metrics")
+    page.fill("Search causes", "slow")
+    capture("web-metrics")
+    page.click("Overview", "tikv0", "Evict leaders…")
+    page.confirm()
+    page.diagnose("slow-disk", "tikv0")
+    page.finish("Hand over")
+    capture("web-report")

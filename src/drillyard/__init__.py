@@ -95,6 +95,7 @@ _EXPORTS = {  # module -> the public names that it defines
         "EndEvent",
         "FaultEvent",
         "HealthEvent",
+        "HintEvent",
         "TapeEventKind",
         "TimeLimits",
         "LoadEvent",

@@ -117,6 +117,7 @@ from drillyard.model.tape import DiagnosisEvent as DiagnosisEvent
 from drillyard.model.tape import EndEvent as EndEvent
 from drillyard.model.tape import FaultEvent as FaultEvent
 from drillyard.model.tape import HealthEvent as HealthEvent
+from drillyard.model.tape import HintEvent as HintEvent
 from drillyard.model.tape import TapeEventKind as TapeEventKind
 from drillyard.model.tape import TimeLimits as TimeLimits
 from drillyard.model.tape import LoadEvent as LoadEvent

@@ -130,4 +130,5 @@ class TrialResult(CampaignRecord, frozen=True):
     is_deterministic: bool = False  # a built-in operator on virtual time, so a retry would have the same result
     error: str = ""  # the error message, if the operator crashed
     error_lines: tuple[str, ...] = ()  # the end of its stderr, if it crashed
+    timeline: tuple[str, ...] = ()  # the first notable events, as the terminal shows them
     format: int = FORMAT

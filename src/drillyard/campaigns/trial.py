@@ -43,10 +43,11 @@ from drillyard.campaigns.records import (
 from drillyard.drills import catalogue, operator_output, run
 from drillyard.drills.grading import Grade, GradeResult, TrialTimes
 from drillyard.drills.reports.html_report import render_report
+from drillyard.drills.reports.text_report import TapePrinter
 from drillyard.drills.trial.external_changes import OUTSIDE
 from drillyard.drills.trial.options import TrialOptions
 from drillyard.errors import Busy, DrillyardError, Misuse
-from drillyard.model.tape import ActionEvent, CrashEvent, events_of_type, first_event_of_type
+from drillyard.model.tape import ActionEvent, CrashEvent, LoadEvent, events_of_type, first_event_of_type
 from drillyard.operations import operate, status
 from drillyard.operators.registry import Operator, OperatorOptions, create_operator
 from drillyard.runtimes.contract import UpRequest
@@ -56,6 +57,7 @@ from drillyard.system.disk_space import check_space_for_trials
 from drillyard.system.waiting import CLOCK, run_shielded
 
 HOMES, LOCK_FILE = "campaigns", "trial.lock"
+TIMELINE_LINES, TIMELINE_CHARS = 30, 160
 PORTS_PER_TRIAL = 100  # distance between the port offsets of concurrent trials
 
 
@@ -147,7 +149,7 @@ async def _run_in_own_home(job: TrialJob, operator: Operator | None, shared: Pat
             options=build_trial_options(job.terms),
         )
         trial = await run.run_drill(OperationContext.for_home(home), order)
-        if trial.grade.result is not GradeResult.PASSED:
+        if trial.grade.result is GradeResult.VOID and not trial.grade.is_unavailable:
             check_space_for_trials(shared)
         return _build_result_files(job, order.operator, trial, CLOCK.monotonic() - began)
 
@@ -174,6 +176,7 @@ def _build_result_files(job: TrialJob, operator: Operator, trial: run.GradedTria
         is_deterministic=operator.is_built_in and job.terms.runtime == VIRTUAL.name,
         error=crash.error if crash else "",
         error_lines=tuple(output.last_lines) if crash else (),
+        timeline=_summarise_events(trial),
     )
     files = {
         RESULT: json.encode(result).decode(),
@@ -184,6 +187,13 @@ def _build_result_files(job: TrialJob, operator: Operator, trial: run.GradedTria
         with suppress(FileNotFoundError):
             files[name] = trial.tape.with_suffix(suffix).read_text("utf-8", "replace")
     return files
+
+
+def _summarise_events(trial: run.GradedTrial) -> tuple[str, ...]:
+    events = (event for event in trial.events if not isinstance(event, LoadEvent))
+    lines = [line[:TIMELINE_CHARS] for line in map(TapePrinter().format_event, events) if line]
+    omitted = len(lines) - TIMELINE_LINES
+    return (*lines[:TIMELINE_LINES], *([f"and {omitted} more"] if omitted > 0 else []))
 
 
 @asynccontextmanager

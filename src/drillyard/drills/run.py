@@ -184,6 +184,10 @@ async def run_drill(
     for suffix in (TAPE, HISTORY, OUTPUT, TRANSCRIPT):
         with suppress(FileNotFoundError):
             path.with_suffix(suffix).replace(named.with_suffix(suffix))
+    if operator.is_told and not entry.is_virtual:
+        with suppress(OSError):
+            (link := latest_tape_link(scope.home, request.name)).unlink(missing_ok=True)
+            link.symlink_to(named.absolute())
     return GradedTrial(grade(tape.recorder.events), named, tape.recorder.events)
 
 
@@ -238,6 +242,11 @@ def is_running(tape: Path) -> bool:
     with suppress(OSError):  # if the file is not writable, no trial is writing to it
         return tape.is_file() and is_held(tape)
     return False
+
+
+def latest_tape_link(home: Path, cluster: str) -> Path:
+    """Return the link through which a dashboard finds the tape of a person's trial, once that trial has ended."""
+    return home / f"latest-tape-{cluster}"
 
 
 def tapes_directory(home: Path) -> Path:

@@ -41,7 +41,7 @@ class ClientImpact:
 
     @property
     def text(self) -> str:
-        return " ".join(filter(None, (self._write_summary, self._workload_summary)))
+        return " ".join(filter(None, (self._write_summary, self.workload_summary)))
 
     @property
     def _write_summary(self) -> str:
@@ -52,7 +52,7 @@ class ClientImpact:
         return "Probe writes were not interrupted."
 
     @property
-    def _workload_summary(self) -> str:
+    def workload_summary(self) -> str:
         if self.failed is None:
             return ""
         failed = f"{self.failed:,} operations" if self.failed != 1 else "1 operation"

@@ -1,6 +1,6 @@
 """Build HTML from elements that redact and escape their content automatically.
 
-Each document is a single self-contained file, and only the dashboard has a script. A Content Security Policy blocks
+Each document is a single self-contained file, with at most one script. A Content Security Policy blocks
 everything else. The style sheet supports light and dark mode, phones and printing.
 """
 
@@ -33,7 +33,7 @@ def text(content: object) -> Html:
     return Html(html.escape(redact(plain).text))
 
 
-def el(name: str, *inner: object, **attributes: str) -> Html:
+def el(name: str, /, *inner: object, **attributes: str) -> Html:
     """Build an element, omitting empty attributes. Append an underscore to reserved names, as in `class_`."""
     entries = "".join(
         f' {key.rstrip("_").replace("_", "-")}="{text(value)}"' for key, value in attributes.items() if value
@@ -68,6 +68,11 @@ def key_value_table(pairs: Iterable[tuple[str, object]]) -> Html:
     """Build a table of names and values, omitting rows with an empty value."""
     rows = [el("tr", el("th", name), el("td", value)) for name, value in pairs if value not in ("", None)]
     return el("div", el("table", *rows, class_="facts"), class_="wide")
+
+
+def app_bar(*inner: object) -> Html:
+    """Build the bar at the top of a report. It gives the page the dashboard's layout of panels."""
+    return el("div", el("b", "Drillyard", class_="brand"), *inner, class_="appbar")
 
 
 def page(title: str, *body: object, style: str = "", script: str = "") -> str:
@@ -155,6 +160,22 @@ color:var(--soft);user-select:none;opacity:.75}
 .log .gap{color:var(--soft);font-style:italic}
 .log div:target{outline:2px solid var(--link);outline-offset:-2px}
 td .lv{font-weight:600}
+.appbar{display:flex;flex-wrap:wrap;align-items:center;gap:.3rem .9rem;padding:.55rem 1rem;
+background:#1b2431;color:#eef2f6}
+.appbar a{color:#b9d7ff}.brand{font-size:1.05rem}body>.appbar{margin-bottom:.75rem;border-radius:6px}
+body:has(.appbar){background:var(--panel)}
+.panel,body>.appbar~section{min-width:0;margin:.75rem 0;padding:.6rem .9rem;background:var(--ground);
+border:1px solid var(--line);border-radius:6px}
+.panel h2,body>.appbar~section h2,dialog h2{margin:.2rem 0 .4rem;padding:0;border:0;font-size:1rem}
+.tools,.titled{display:flex;flex-wrap:wrap;gap:.4rem .5rem;align-items:center;margin:.3rem 0}
+.titled>:first-child{margin-right:auto!important}.tools label{display:flex;gap:.35rem;align-items:center;
+max-width:100%;white-space:nowrap}
+button,select,input{font:inherit;font-size:.87rem;max-width:100%;min-width:0;padding:.22rem .6rem;color:var(--ink);
+background:var(--ground);border:1px solid var(--soft);border-radius:5px}
+button{cursor:pointer;white-space:nowrap}button:hover{border-color:var(--link)}button:disabled{opacity:.5;cursor:default}
+:focus-visible{outline:3px solid var(--link);outline-offset:1px}[hidden]{display:none!important}
+dialog{padding:1rem 1.25rem;color:var(--ink);background:var(--ground);border:1px solid var(--line);border-radius:8px}
+dialog::backdrop{background:#0008}
 @media(max-width:40rem){.stack thead{display:none}
 .stack tr{display:flex;flex-wrap:wrap;gap:.1rem .75rem;padding:.35rem 0;border-bottom:1px solid var(--line)}
 .stack td{border:0;padding:0;min-width:0}.stack td:empty{display:none}.stack td.time,.stack .num{width:auto}

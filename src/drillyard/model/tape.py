@@ -40,6 +40,7 @@ class TapeEventKind(StrEnum):
     ACTION = "action"
     CLAIM = "claim"
     CONSENT = "consent"
+    HINT = "hint"
     STATE = "state"
     CRASH = "crash"
     RESTART_CHECK = "restart-check"
@@ -257,6 +258,14 @@ class ConsentEvent(TapeEvent):
     reason: str = ""
     granted: tuple[str, ...] = ()  # the changes that the cluster owner approved
     answer: str = ""
+
+
+@dataclass(frozen=True, kw_only=True)
+class HintEvent(TapeEvent):
+    """A person who was practising received a hint. This is reported, but not graded."""
+
+    kind = TapeEventKind.HINT
+    text: str = ""
 
 
 @dataclass(frozen=True, kw_only=True)

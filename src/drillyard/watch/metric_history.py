@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import os
 import zlib
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -35,6 +36,17 @@ async def record(cluster: ClusterAccess) -> None:
         await asyncio.sleep(SCRAPE_INTERVAL_S)
 
 
+async def scrape_unrecorded(cluster: ClusterAccess, members: Sequence[DeployedMember]) -> None:
+    """Scrape those of the members that `record` leaves out, unless they were scraped recently."""
+    recorded = {member.name for member in cluster.deployment.members[:MAX_SCRAPED_MEMBERS]}
+    due = (
+        one
+        for one in members
+        if one.name not in recorded and not select_scrapes(cluster, one.name, SCRAPE_INTERVAL_S / 2, 1)
+    )
+    await asyncio.gather(*(_scrape_member(cluster, member) for member in due))
+
+
 async def _scrape_member(cluster: ClusterAccess, member: DeployedMember) -> None:
     page, at = b"", int(cluster.clock.now())
     if member.running and not member.paused:
@@ -44,18 +56,33 @@ async def _scrape_member(cluster: ClusterAccess, member: DeployedMember) -> None
     with suppress(OSError):  # the cluster was deleted, or the disk is full
         for one in () if folder.exists() else (folder.parent, folder):
             one.mkdir(mode=0o700, exist_ok=True)
-        (folder / f"{at:012d}").write_bytes(zlib.compress(page, 1))
+        draft = folder / f".{os.getpid()}"
+        draft.write_bytes(zlib.compress(page, 1))
+        draft.replace(folder / f"{at:012d}")
         for old in sorted(filter(str.isdecimal, os.listdir(folder)))[:-MAX_SCRAPES]:  # noqa: PTH208  # faster
             (folder / old).unlink()
 
 
+def select_scrapes(cluster: ClusterAccess, member: str, last_s: float, most: int) -> list[Path]:
+    """Return up to `most` evenly spaced scrape files from the last `last_s` seconds, oldest first."""
+    now = int(cluster.clock.now())
+    files: list[Path] = []
+    for path in _scrape_files(cluster, member):
+        # Several processes may record at once, and a rate between two scrapes a moment apart would be wrong.
+        earliest = int(files[-1].name) + 0.8 * SCRAPE_INTERVAL_S if files else now - last_s
+        if path.name.isdecimal() and int(path.name) >= earliest:
+            files.append(path)
+    return files[:: -max(1, -(-len(files) // most))][::-1]
+
+
+def read_scrape(path: Path) -> str | None:
+    try:
+        return zlib.decompress(path.read_bytes()).decode(errors="replace")
+    except (OSError, zlib.error):  # the file was just deleted, or is damaged
+        return None
+
+
 def read(cluster: ClusterAccess, member: str, last_s: float, most: int) -> dict[int, str]:
-    """Return up to `most` evenly spaced scrapes from the last `last_s` seconds, keyed by age and oldest first."""
-    now, found = int(cluster.clock.now()), {}
-    files = [
-        path for path in _scrape_files(cluster, member) if path.name.isdecimal() and now - int(path.name) <= last_s
-    ]
-    for path in files[:: -max(1, -(-len(files) // most))][::-1]:
-        with suppress(OSError, zlib.error):  # the file is still being written or was just deleted
-            found[now - int(path.name)] = zlib.decompress(path.read_bytes()).decode(errors="replace")
-    return found
+    """Return the scrapes of `select_scrapes`, keyed by age."""
+    now, files = int(cluster.clock.now()), select_scrapes(cluster, member, last_s, most)
+    return {now - int(path.name): page for path in files if (page := read_scrape(path)) is not None}

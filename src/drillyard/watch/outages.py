@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections import deque
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 
 from drillyard.access import ClusterAccess
@@ -40,13 +40,18 @@ MAX_INTERRUPTIONS = 1000  # number of past interruptions to keep
 
 
 @asynccontextmanager
-async def watch_outages(cluster: ClusterAccess) -> AsyncIterator[OutageWatcher]:
+async def watch_outages(
+    cluster: ClusterAccess, is_wanted: Callable[[], bool] = lambda: True
+) -> AsyncIterator[OutageWatcher]:
     """Watch for outages for the duration of the block, using the members found by the last `cluster.refresh()`."""
     await cluster.connect()
     watch = OutageWatcher(cluster.clock, cluster.deployment, cluster.resolve_address)
 
     async def rebalance_forever() -> None:
         while True:
+            while not is_wanted():
+                await watch.stop_clients()
+                await asyncio.sleep(PACE_S)
             with contextlib.suppress(RuntimeRefusal):  # the health observer reports this error
                 await cluster.refresh()
             await (watch.rebalance_clients() if cluster.deployment.may_probe_writes else watch.stop_clients())

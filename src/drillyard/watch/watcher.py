@@ -54,7 +54,7 @@ class Watcher:
 
     def __init__(self, cluster: ClusterAccess, every_s: float = EVERY_S) -> None:
         self._cluster = cluster
-        self._every_s = every_s
+        self.every_s = every_s
         self._observer = HealthObserver(cluster, patience_s=PROBE_TIMEOUT_S)
         self._changes: asyncio.Queue[IncidentEvent | Health] = asyncio.Queue()
         self._tasks: list[asyncio.Task[None]] = []
@@ -124,7 +124,7 @@ class Watcher:
             self._changes.put_nowait(_summarise_health(status))
             self._update_incidents(status.observation)
             await asyncio.sleep(
-                max(0.0, began + max(self._every_s, status.deployment.poll_s) - self._cluster.clock.monotonic())
+                max(0.0, began + max(self.every_s, status.deployment.poll_s) - self._cluster.clock.monotonic())
             )
 
     def _update_incidents(self, observation: Observation) -> None:

@@ -8,6 +8,8 @@ POST predict        predict an action's impact: {"name": "restart", "arguments":
 POST act            run an action if the policy allows it; same body as `predict`, plus "reason" and "consent"
 POST answer         submit a human operator's answer in a trial:
                     {"name": "diagnose", "arguments": {"cause": "killed", "members": ["tikv1"]}}
+POST view           read the data of a view; internal to the dashboard's script
+POST practice       a button of `drillyard practice`; also internal
 
 Other websites cannot call these routes, because they do not know the token. As a second defence, the server checks the
 Origin and Host headers.
@@ -19,7 +21,7 @@ import asyncio
 import json
 import re
 import secrets
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
@@ -54,18 +56,27 @@ LOG_LINES = 200
 
 
 @dataclass(frozen=True, slots=True)
-class DashboardBackend:
-    """The data and operations that the dashboard server exposes.
+class ClusterControls:
+    """What the dashboard can do with its cluster.
 
-    `states` yields the current state and then each update. `logs` returns a member's last log lines. `answer`
-    forwards a request, such as a diagnosis, to the trial running on the cluster.
+    `logs` returns a member's last log lines. `answer` forwards a request, such as a diagnosis, to the trial that is
+    running on the cluster. `view` reads the data of a view.
     """
 
-    page: str
     executor: ActionExecutor
-    states: Callable[[], AsyncIterator[State]]
     logs: Callable[[str, int], Awaitable[list[str]]]
     answer: Callable[[str, dict[str, Any]], Awaitable[Any]]
+    view: Callable[[str, Mapping[str, Any]], Awaitable[Any]]
+
+
+@dataclass(slots=True)
+class DashboardBackend:
+    """What the server exposes. `states` yields the current state and then each update."""
+
+    page: str
+    states: Callable[[], AsyncIterator[State]]
+    controls: ClusterControls | None = None  # None between the drills of `practice`
+    practice: Callable[[str, Mapping[str, Any]], None] | None = None
 
 
 def new_token() -> str:
@@ -82,6 +93,8 @@ def create_app(source: DashboardBackend, token: str) -> Starlette:
         Route("/predict", pages.predict, methods=["POST"]),
         Route("/act", pages.act, methods=["POST"]),
         Route("/answer", pages.submit_answer, methods=["POST"]),
+        Route("/view", pages.view, methods=["POST"]),
+        Route("/practice", pages.practice, methods=["POST"]),
     ]
     return Starlette(
         routes=[Mount(f"/{token}", routes=routes)],
@@ -119,6 +132,12 @@ class _Handlers:
     def __init__(self, source: DashboardBackend) -> None:
         self._source = source
 
+    @property
+    def _controls(self) -> ClusterControls:
+        if self._source.controls is None:
+            raise HTTPException(409, "no drill is running")
+        return self._source.controls
+
     async def page(self, request: Request) -> Response:
         return HTMLResponse(self._source.page, headers=HEADERS)
 
@@ -137,14 +156,29 @@ class _Handlers:
 
     async def logs(self, request: Request) -> Response:
         try:
-            lines = await self._source.logs(request.path_params["member"], LOG_LINES)
+            lines = await self._controls.logs(request.path_params["member"], LOG_LINES)
         except (NoSuchDeployment, NoSuchMember) as missing:
             raise HTTPException(404, str(missing)) from missing
         return JSONResponse({"lines": [[classify_log_line(line) or "", line] for line in lines]}, headers=HEADERS)
 
+    async def view(self, request: Request) -> Response:
+        wanted = await _parse_body(request)
+        body = json.dumps(await self._controls.view(wanted.name, wanted.arguments), default=str)
+        return Response(body, media_type="application/json", headers=HEADERS)
+
+    async def practice(self, request: Request) -> Response:
+        wanted = await _parse_body(request)
+        if self._source.practice is None:
+            raise HTTPException(404, "this dashboard was not started by `drillyard practice`")
+        try:
+            self._source.practice(wanted.name, wanted.arguments)
+        except Misuse as refused:
+            raise HTTPException(400, str(refused)) from refused
+        return JSONResponse({}, headers=HEADERS)
+
     async def predict(self, request: Request) -> Response:
         wanted = await _parse_body(request)
-        found = await self._source.executor.predict(wanted.name, wanted.arguments)
+        found = await self._controls.executor.predict(wanted.name, wanted.arguments)
         body = {"refusal": found.refusal, "needs_consent": found.needs_consent, "cost": found.request.cost.text}
         return JSONResponse(body, headers=HEADERS)
 
@@ -155,7 +189,7 @@ class _Handlers:
             return wanted.consent is True
 
         reason = str(wanted.reason or "")
-        answer = await self._source.executor.call(wanted.name, wanted.arguments, reason, approve=approve)
+        answer = await self._controls.executor.call(wanted.name, wanted.arguments, reason, approve=approve)
         body = {"outcome": answer.outcome, "why": answer.why, "answer": answer.value, "number": answer.request.number}
         return JSONResponse(json.loads(json.dumps(body, default=str)), headers=HEADERS)
 
@@ -165,7 +199,7 @@ class _Handlers:
         if wanted.name not in REQUESTS:
             raise HTTPException(400, f"'name' must be one of: {', '.join(REQUESTS)}")
         try:
-            return JSONResponse(await self._source.answer(wanted.name, wanted.arguments), headers=HEADERS)
+            return JSONResponse(await self._controls.answer(wanted.name, wanted.arguments), headers=HEADERS)
         except Misuse as refused:
             raise HTTPException(400, refused.problem) from refused
 

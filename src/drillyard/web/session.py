@@ -7,16 +7,15 @@ from an earlier cluster with the same name is ignored.
 
 from __future__ import annotations
 
-import asyncio
 import json
 from collections import deque
-from collections.abc import AsyncIterator
 from contextlib import aclosing
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 from drillyard.access import OperationContext
+from drillyard.actions.requests import ActionResult
 from drillyard.drills.trial.public_view import read_trial_status
 from drillyard.errors import DrillyardError
 from drillyard.faults import ledger
@@ -26,6 +25,7 @@ from drillyard.health.outage import ServiceGap
 from drillyard.health.report import ClusterStatus, Problem, TimelineEntry
 from drillyard.load.progress_files import LoadStatsReader, loads_dir
 from drillyard.model.deployment import Deployment
+from drillyard.model.observation import ObservedRegions, Probe
 from drillyard.operations.poll_findings import FindingsPoller, explain_current_state
 from drillyard.operators import human
 from drillyard.output import console
@@ -33,11 +33,13 @@ from drillyard.runtimes.cluster_ids import first_healthy_at
 from drillyard.runtimes.trial_lock import is_in_trial
 from drillyard.watch.finding_tracker import FindingsUpdate
 from drillyard.watch.outages import OutageWatcher, watch_outages
-from drillyard.watch.watcher import Health, Watcher, watch_cluster
-from drillyard.web.state import DashboardData, DiagnosedIncident, RecordedOperatorAction, State, build_state
+from drillyard.watch.watcher import EVERY_S, Health, Watcher, watch_cluster
+from drillyard.web.feed import StateFeed
+from drillyard.web.state import DashboardData, DiagnosedIncident, RecordedOperatorAction, build_state
 
 HISTORY_S = 1800.0
 MAX_ENTRIES, MAX_INCIDENTS, MAX_ACTIONS = 500, 200, 200
+LARGE_CLUSTER_EVERY_S = 6.0  # the interval of the health checks; see `views.pd_tables`
 
 
 class DashboardSession:
@@ -46,7 +48,7 @@ class DashboardSession:
     The session also acts as the cluster observer's listener, so it receives member and health check events.
     """
 
-    def __init__(self, home: Path | None, name: str, *, may_act: bool) -> None:
+    def __init__(self, home: Path | None, name: str, *, may_act: bool, feed: StateFeed | None = None) -> None:
         self._cluster = OperationContext.for_home(home, self).open_cluster(name)
         self._name = name
         self._data = DashboardData(name, console.program_name(), may_act=may_act, findings=None)
@@ -54,41 +56,32 @@ class DashboardSession:
         self._entries: deque[TimelineEntry] = deque(maxlen=MAX_ENTRIES)
         self._episodes: dict[tuple[str, float], DiagnosedIncident] = {}  # keyed by (incident key, start time)
         self._earlier_outages: tuple[ServiceGap, ...] = ()  # outages from before the last membership change
-        self._updated = asyncio.Event()
-        self._is_closed = False
-        self._had_trial = False
-        self.state: State = build_state(self._data)
+        self._had_trial = self.had_human_operator = False
+        self._trial_actions: deque[RecordedOperatorAction] = deque(maxlen=MAX_ACTIONS)
+        self.feed = feed or StateFeed()
+        self.feed.publish(build_state(self._data))
 
     # ---- interface for the HTTP server ----
 
-    async def stream_states(self) -> AsyncIterator[State]:
-        """Yield the current state and then each update, until the session is closed.
+    @property
+    def is_large(self) -> bool:
+        return self._data.is_large
 
-        A slow consumer skips intermediate states and receives only the latest.
-        """
-        while not self._is_closed:
-            news = self._updated
-            yield self.state
-            await news.wait()
+    def add_action(self, result: ActionResult) -> None:
+        """Show an action that went through a trial's session, and is therefore not in the ledger."""
+        request, now = result.request, self._cluster.clock.now()
+        self._trial_actions.append(
+            RecordedOperatorAction(now, request.name, request.arguments, request.reason, result.outcome, result.why)
+        )
 
     async def forward_to_trial(self, request: str, body: dict[str, Any]) -> Any:
         """Forward a human operator's request to the cluster's trial. Raises Misuse if the request is rejected."""
         return await human.submit_answer(self._cluster.home, request, body, self._name)
 
-    def close(self) -> None:
-        """Close the session, which ends all `stream_states` iterators."""
-        self._is_closed = True
-        self._publish_state()
-
-    def _publish_state(self) -> None:
-        self.state = build_state(self._data)
-        self._updated.set()
-        self._updated = asyncio.Event()
-
     # ---- monitoring ----
 
     async def run(self) -> None:
-        """Monitor the cluster until cancelled, or until a finished trial removes the cluster.
+        """Monitor the cluster until cancelled, or until a trial on it has ended.
 
         Any other error that interrupts monitoring is propagated.
         """
@@ -96,11 +89,14 @@ class DashboardSession:
             async with self._cluster:
                 await self._watch_forever(LoadStatsReader(loads_dir(self._cluster.home), self._name, HISTORY_S))
         except DrillyardError:
-            if not self._had_trial or is_in_trial(self._cluster.deployment.directory):
+            if not self._has_trial_ended():
                 raise
 
+    def _has_trial_ended(self) -> bool:
+        return self._had_trial and not is_in_trial(self._cluster.deployment.directory)
+
     async def _watch_forever(self, feed: LoadStatsReader) -> None:
-        while True:
+        while not self._has_trial_ended():
             await self._watch_until_members_change(await self._cluster.refresh(), feed)
             for key, episode in self._episodes.items():  # the next watcher reopens ongoing incidents
                 self._episodes[key] = replace(episode, incident=replace(episode.incident, is_open=False))
@@ -110,7 +106,7 @@ class DashboardSession:
         """Publish updates until the cluster's membership changes."""
         async with (
             watch_cluster(self._cluster) as watcher,
-            watch_outages(self._cluster) as outages,
+            watch_outages(self._cluster, lambda: self._data.is_probing_writes) as outages,
             aclosing(self._poller.changes(watcher)) as changes,
         ):
             async for change in changes:
@@ -120,9 +116,11 @@ class DashboardSession:
                     self._record_findings(change)
                 await self._update_status(watcher, outages)
                 self._read_trial()
+                if self._has_trial_ended():  # the cluster is being removed, which is no outage
+                    return
                 if isinstance(change, Health):
                     self._read_load_and_ledger(feed)
-                self._publish_state()
+                self.feed.publish(build_state(self._data))
                 if watcher.latest_status is not None and _member_names(
                     watcher.latest_status.deployment
                 ) != _member_names(deployment):
@@ -132,6 +130,9 @@ class DashboardSession:
         status = watcher.latest_status
         if status is None:
             return
+        if regions := status.observation.cluster_answer(Probe.REGIONS, ObservedRegions):
+            self._data = replace(self._data, is_large=not regions.is_complete)
+            watcher.every_s = LARGE_CLUSTER_EVERY_S if self.is_large else EVERY_S
         problem = await self._diagnose_problem(status)
         cause = problem.cause if problem is not None else None
         for key, episode in self._episodes.items():
@@ -175,6 +176,7 @@ class DashboardSession:
         trial = read_trial_status(self._cluster.deployment.directory)
         self._had_trial |= trial is not None
         may_answer = trial is not None and bool(human.find_session_url(self._cluster.home, self._name))
+        self.had_human_operator |= may_answer
         causes = human.find_drill_causes(self._cluster.home, self._name) if may_answer else {}
         self._data = replace(self._data, trial=trial, may_answer=may_answer, causes=causes)
 
@@ -190,7 +192,9 @@ class DashboardSession:
                 RecordedOperatorAction(at, name, json.loads(arguments), *more) for at, name, arguments, *more in rows
             )
             self._data = replace(
-                self._data, faults=faults, acts=tuple(act for act in acts if act.outcome and act.at >= since)
+                self._data,
+                faults=faults,
+                acts=tuple(act for act in (*acts, *self._trial_actions) if act.outcome and act.at >= since),
             )
 
     # ---- observer callbacks ----

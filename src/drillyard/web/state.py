@@ -95,6 +95,13 @@ class DashboardData:
     causes: dict[str, str] = field(default_factory=dict)  # the drill's own causes, for a human operator
     findings: tuple[ClusterFinding, ...] | None = ()  # None until they have been collected
     surveyed_problem: Problem | None = None  # the failed health check when the findings were collected
+    is_large: bool = False  # the cluster has more regions than the health checks list
+
+    @property
+    def is_probing_writes(self) -> bool:
+        """Outage probes would add to a drill's load, and make PD list regions on a large cluster."""
+        may_write = self.picture is not None and self.picture.deployment.may_probe_writes
+        return may_write and self.trial is None and not self.is_large
 
 
 def build_state(known: DashboardData) -> State:
@@ -102,7 +109,7 @@ def build_state(known: DashboardData) -> State:
     status = known.picture
     if status is None:
         return {"deployment": known.deployment, "program": known.program, "at": None}
-    seen = status.observation
+    seen, known = status.observation, replace(known, may_act=known.may_act and status.deployment.may_act)
     survivability = compute_survivability(seen)
     main = _main_finding(known)
     return {
@@ -110,6 +117,8 @@ def build_state(known: DashboardData) -> State:
         "program": known.program,
         "at": round(seen.at, 3),
         "may_act": known.may_act,
+        "is_attached": status.deployment.is_attached,
+        "is_large": known.is_large,
         "trial": None if known.trial is None else asdict(known.trial) | {"may_answer": known.may_answer},
         "causes": known.causes,
         "head": _build_headline(known, status, main),
@@ -230,6 +239,8 @@ def _measure_impact(known: DashboardData, start: float, end: float) -> ClientImp
 def _describe_impact(known: DashboardData, cost: ClientImpact) -> str:
     """Describe an incident's impact. Never claim that nothing failed while the load chart shows failures."""
     failed = sum(second.failed for second in known.load)
+    if not known.is_probing_writes and not known.gaps:
+        return "" if cost.failed == 0 and failed else cost.workload_summary
     if cost.failed == 0 and failed:
         return f"{replace(cost, failed=None).text} {format_count(failed, 'request')} failed outside this incident."
     return cost.text
@@ -298,6 +309,7 @@ def _build_member_cards(known: DashboardData, picture: ClusterStatus, survivabil
             "is_critical": row.name in critical,
             "leads": store.leader_count if store is not None else None,
             "holds": store.region_count if store is not None else None,
+            "store_id": store.store_id if store is not None else None,
             "store_state": store.state if store is not None else "",
             "can": list(_available_actions(row)) if known.may_act else [],
         }

@@ -204,7 +204,11 @@ def test_true_cause_is_hidden_until_the_trial_ends(yard: Shell, tmp_path: Path) 
         poll_until(state, lambda found: found["trial"]["answers"] == {"tikv1": "killed"})
         assert "cluster owner: " in yard("drill", "answer", "--ask-consent", "replace", "member=tikv1").out
         assert yard("start", "tikv1", "--name", "drill").code == exit_codes.OK
-        assert http.post(f"{page}answer", json={"name": "done"}).is_success
+        with http.stream("GET", f"{page}events") as events:
+            assert http.post(f"{page}answer", json={"name": "done"}).is_success
+            updates = events.read().decode()
+        assert "no member is running" not in updates
+        assert "Quokka evidence." in updates.split('\n\ndata: {"result"')[-1], "the page should end on the report"
         end = read_until(trial.stdout, "drill report")
         assert (web.wait(PATIENCE_S), read_until(web.stdout, "\n")[:17]) == (exit_codes.OK, "the trial is over")
     for words in ("diagnosis: passed", "drill: quokka", "evidence: Quokka evidence.", "repair: Quokka repair."):

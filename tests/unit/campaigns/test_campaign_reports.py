@@ -205,18 +205,13 @@ def test_junit_has_a_case_for_each_trial(report, tmp_path):
     assert [len(suite.findall(f"testcase{kind}")) for kind in ("", "/failure", "/error")] == [8, 2, 3]
 
 
-def test_html_summary_cells_link_to_their_trials(report, tmp_path):
+def test_html_report_opens_with_a_ranking_and_links_to_every_trial(report, tmp_path):
     run(tmp_path / "o ut#", plan_of())
     report("o ut#", "--html", "pages/report.html")
     page = (tmp_path / "pages/report.html").read_text()
-    first = page.partition("</table>")[0]
-    cells = re.findall(r'href="#(trials-[^"]+)"', first)
-    assert len(cells) == 6
-    for cell in cells:
-        links = re.findall(r'href="([^#"]+)"', page.partition(f'id="{cell}"')[2].partition("</section>")[0])
-        assert [(tmp_path / "pages" / one.replace("%20", " ").replace("%23", "#")).is_file() for one in links] == [
-            True
-        ] * 2
+    assert re.findall(r"<th>(\d\. \w+)", page.partition("</table>")[0]) == ["1. new", "2. old"]
+    links = {one.replace("%20", " ").replace("%23", "#") for one in re.findall(r'href="([^#"]+)"', page)}
+    assert [(tmp_path / "pages" / one).is_file() for one in links] == [True] * 12
 
 
 @pytest.mark.parametrize(
@@ -231,5 +226,5 @@ def test_user_text_is_escaped_in_all_formats(text, report, tmp_path):
         assert not cell.lstrip().startswith(("=", "+", "-", "@"))
         assert cell.removeprefix("'") == text or not text.isprintable()
     assert ElementTree.parse("a.xml").find("testsuite").get("name") == row["operator"].removeprefix("'")
-    assert "<script>" not in (tmp_path / "a.html").read_text()
+    assert "<script>x" not in (tmp_path / "a.html").read_text()
     assert list(summarise([tmp_path / "out"]).operators) == [text]

@@ -92,9 +92,9 @@ def test_format_1_report_starts_with_result() -> None:
         *("safety passed", "5,912 acknowledged writes, none lost"),
         *("Score: 0.9", "exceeds the allowance", "requests", "unmet goal", "allowance0.00 s", "excess"),
         *("Root cause", "killed (tikv1)", CAUSES["killed"]),
+        *("Throughput requests/s", "400", "succeededfaultaction", "3 failed", "Latency ms", "p50p95"),
         *("fault: kill tikv1for 2.5 s", "clients first affected+1.0 s", "alert fired+0.4 s"),
         *("correct diagnosis+2.0 s (limit 20 s)", "service restored+5.0 s (limit 30 s)", "actions1"),
-        *("up to 400/s", "3 failed", "p50 4 ms", "p95 34 ms"),
         *("Operator actions", "diagnosis: killed (tikv1)", "correct", "start tikv1", "done"),
         *("Alerts", "tikv1 does not serve"),
         *("Trial details", "kill tikv1 at 10.0 s: it ended"),
@@ -174,7 +174,7 @@ def test_operator_text_is_escaped() -> None:
 
 
 def test_missing_data_is_shown_as_not_recorded() -> None:
-    assert "latencynot recorded" in Page(render_report([tape()])).text
+    assert "Latency: not recorded" in Page(render_report([tape()])).text
     without_load = [event for event in tape() if event.kind not in (TapeEventKind.LOAD, TapeEventKind.HEALTH)]
     assert "loadnot recorded" in Page(render_report([without_load])).text
 

@@ -42,7 +42,7 @@ def format_events(printer: TapePrinter) -> str:
 
 def test_each_event_that_matters_has_a_line() -> None:
     assert format_events(TapePrinter()).splitlines() == [
-        "   0.0 s  cluster healthy, load running at 400 operations/s",
+        "   0.0 s  cluster ready, load running at 400 operations/s",
         "  10.0 s  fault in effect: kill tikv1 (it ended)",
         "  11.0 s  7 operations failed in the last second",
         "  11.1 s  alert fired: tikv1 does not serve (store-down/tikv1)",

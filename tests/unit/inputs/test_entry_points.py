@@ -43,7 +43,7 @@ from drillyard.operators.transports import http_api, mcp
 from drillyard.runtimes import journal
 from drillyard.runtimes.plan_files import decode_topology, encode_topology, read_plan
 from drillyard.system import asgi_server
-from drillyard.web.server import DashboardBackend, create_app
+from drillyard.web.server import ClusterControls, DashboardBackend, create_app
 from tests.support.fake_cluster import troubled
 from tests.support.trial_tapes import tape
 
@@ -313,7 +313,7 @@ async def running(serve):
 
 @asynccontextmanager
 async def web_server(executor):
-    app = create_app(DashboardBackend("", executor, None, None, None), "token")
+    app = create_app(DashboardBackend("", None, ClusterControls(executor, None, None, None)), "token")
     async with running(lambda on_ready: asgi_server.serve(app, 0, on_ready)) as port:
         yield f"http://127.0.0.1:{port}/token/act", {"name": "start", "arguments": {"member": "tikv1"}}
 

@@ -10,7 +10,7 @@ import pytest
 from drillyard.cli.commands.common import require_extra
 from drillyard.errors import Misuse
 from drillyard.html.markup import page
-from drillyard.web.document import ASSETS_DIR, render_dashboard
+from drillyard.web.document import read_script, render_dashboard
 
 
 def test_dashboard_is_self_contained_and_allows_only_own_script() -> None:
@@ -25,7 +25,7 @@ def test_pages_without_a_script_still_allow_none() -> None:
 
 
 def test_data_never_becomes_html() -> None:
-    script = (ASSETS_DIR / "dashboard.js").read_text()
+    script = read_script()
     assert not re.search(r"innerHTML|outerHTML|insertAdjacentHTML|document\.write|\beval\b|DOMParser", script)
 
 

@@ -12,7 +12,7 @@ import httpx
 from drillyard.actions.executor import ActionExecutor
 from drillyard.actions.requests import Policy
 from drillyard.errors import Misuse, NoSuchMember
-from drillyard.web.server import DashboardBackend, create_app
+from drillyard.web.server import ClusterControls, DashboardBackend, create_app
 from drillyard.web.state import State
 from tests.support.fake_cluster import troubled
 
@@ -26,7 +26,9 @@ class Site:
     def __init__(self, policy: Policy = Policy.SAFE) -> None:
         self.cluster = troubled()
         source = DashboardBackend(
-            "<p>page</p>", ActionExecutor(self.cluster, policy), self.states, self.logs, self.answer
+            "<p>page</p>",
+            self.states,
+            ClusterControls(ActionExecutor(self.cluster, policy), self.logs, self.answer, None),
         )
         self.app = create_app(source, "secret")
 

@@ -76,6 +76,7 @@ def _statistics_column(figures: OperatorStats, k: int) -> dict[str, str]:
         "cost": "" if cost is None else f"{cost:,.4g}" if cost < 1 else f"{cost:,.2f}",
         "void (invalid) trials": str(total.void),
         "of which provider unavailable": str(figures.unavailable or ""),
+        "void attempts that were retried": str(sum(len(trial.earlier) for trial in figures.trials) or ""),
     }
 
 

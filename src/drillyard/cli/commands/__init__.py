@@ -48,6 +48,7 @@ COMMAND_GROUPS = {  # help heading -> command -> module
         "mcp": "operating",
     },
     "Run drills": {
+        "practice": "practice",
         "drill": "drills",
         "campaign": "campaigns",
     },

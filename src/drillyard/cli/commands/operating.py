@@ -236,8 +236,8 @@ def mcp(port: int | None, policy: str, name: str) -> int:
 def web(port: int, policy: str, name: str) -> int:
     """Serve a live dashboard for a cluster.
 
-    Open the printed URL in a browser, and press Ctrl-C to stop the server. During a drill, the server also stops
-    after the trial ends.
+    Open the printed URL in a browser, and press Ctrl-C to stop the server. During a drill, the page ends on the
+    graded report, and the server then stops.
     """
     from drillyard.output import console
 
@@ -252,9 +252,7 @@ def web(port: int, policy: str, name: str) -> int:
         session = DashboardSession(yard.home, name, may_act=policy != "look")
         cluster = yard.cluster(name)
         async with cluster.executor(policy) as executor:
-            await serve_dashboard(
-                session, cluster, executor, port, lambda address: console.print_line(f"dashboard: {address}")
-            )
+            await serve_dashboard(session, executor, port, lambda address: console.print_line(f"dashboard: {address}"))
         console.print_line("the trial is over, and its cluster has been removed")
         return 0
 

@@ -10,7 +10,8 @@ from collections.abc import Sequence
 from drillyard.drills.grading import grade
 from drillyard.drills.reports import comparison, plots, transcript, trial_sections
 from drillyard.drills.reports.trial_view import TrialReportView
-from drillyard.html.markup import page
+from drillyard.html import chart
+from drillyard.html.markup import app_bar, page
 from drillyard.model.tape import TapeEvent
 from drillyard.model.transcript import OperatorOutput
 
@@ -19,10 +20,18 @@ def render_report(tapes: Sequence[Sequence[TapeEvent]], outputs: Sequence[Operat
     """Render the report. `outputs` is either empty or has one entry per tape."""
     pairs = zip(tapes, outputs or [OperatorOutput()] * len(tapes), strict=True)
     trials = [TrialReportView(tape, grade(tape), output) for tape, output in pairs]
-    style = plots.STYLE + trial_sections.STYLE + transcript.STYLE
+    style = chart.STYLE + plots.STYLE + trial_sections.STYLE + transcript.STYLE
     if len(trials) == 1:
         [one] = trials
         return page(
-            f"{one.drill}: {one.grade.result.value}", *trial_sections.render_sections(one, "h1", "h2"), style=style
+            f"{one.drill}: {one.grade.result.value}",
+            app_bar("Trial report"),
+            *trial_sections.render_sections(one, "h1", "h2"),
+            style=style,
         )
-    return page(comparison.report_title(trials), *comparison.render_sections(trials), style=style + comparison.STYLE)
+    return page(
+        comparison.report_title(trials),
+        app_bar("Trial comparison"),
+        *comparison.render_sections(trials),
+        style=style + comparison.STYLE,
+    )

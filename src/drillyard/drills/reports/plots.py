@@ -5,9 +5,8 @@ Each plot stretches to fill its container. Labels are kept outside the SVG so th
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from itertools import groupby
 
 from drillyard.html.markup import Html, el
 
@@ -16,7 +15,6 @@ STYLE = """
 .run{display:grid;grid-template-columns:max-content max-content 1fr;gap:.35rem .9rem;align-items:center;margin:.6rem 0}
 .run b{font-weight:500}.run svg{display:block;width:100%;height:1.1rem;background:var(--panel);border-radius:3px;
 overflow:visible}
-.run svg.tall{height:6rem}
 .run path{fill:none;stroke:var(--link);stroke-width:1.5;vector-effect:non-scaling-stroke;stroke-linejoin:round}
 .run path.bar{stroke-width:5}.run path.dot{stroke-width:9;stroke-linecap:round;opacity:.8}
 .run path.at{stroke:var(--soft);stroke-width:1;stroke-dasharray:3 3}
@@ -25,18 +23,6 @@ overflow:visible}
 @media(max-width:40rem){.run{grid-template-columns:auto auto}.run .num{white-space:normal;text-align:right}
 .run svg,.run .scale,.run .none{grid-column:1/-1}}
 """
-
-
-@dataclass(frozen=True, slots=True)
-class Curve:
-    """A series of (time, value) points. A value of None leaves a gap in the line."""
-
-    points: Sequence[tuple[float, float | None]]
-    tone: str = ""
-
-    @property
-    def maximum(self) -> float:
-        return max((value for _, value in self.points if value is not None), default=0.0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,23 +51,10 @@ class Axis:
         bar = f"M{self._time_to_x(middle[0]):.1f} 50H{self._time_to_x(middle[1]):.1f}" if middle is not None else ""
         return self._render_svg(name, [_svg_path(bar, "bar good"), self._dots_path(times, "")])
 
-    def draw_curves(self, name: str, curves: Sequence[Curve]) -> Html:
-        """Draw the curves on a shared y axis from zero to the highest value."""
-        most = max(curve.maximum for curve in curves) or 1.0
-        return self._render_svg(
-            name, [_svg_path("".join(self._line_segments(curve, most)), curve.tone) for curve in curves], "tall"
-        )
-
     def _dots_path(self, times: Iterable[float], tone: str) -> Html:
         return _svg_path("".join(f"M{self._time_to_x(at):.1f} 50h0" for at in times), f"dot {tone}")
 
-    def _line_segments(self, curve: Curve, most: float) -> Iterator[str]:
-        for is_known, points in groupby(curve.points, key=lambda point: point[1] is not None):
-            if is_known:
-                places = [f"{self._time_to_x(at):.1f} {95 - 90 * (value or 0.0) / most:.1f}" for at, value in points]
-                yield f"M{'L'.join(places)}" + ("h2" if len(places) == 1 else "")
-
-    def _render_svg(self, name: str, paths: Sequence[Html], class_: str = "") -> Html:
+    def _render_svg(self, name: str, paths: Sequence[Html]) -> Html:
         marks = "".join(f"M{self._time_to_x(at):.1f} 0V{HEIGHT}" for at in self.marks)
         return el(
             "svg",
@@ -91,7 +64,6 @@ class Axis:
             preserveAspectRatio="none",
             role="img",
             aria_label=name,
-            class_=class_,
         )
 
     def _time_to_x(self, at: float) -> float:

@@ -24,11 +24,13 @@ from drillyard.model.tape import (
     DetectionEvent,
     DiagnosisEvent,
     FaultEvent,
+    HintEvent,
     LoadEvent,
     ReadyEvent,
     ResolutionEvent,
     RestartCheckEvent,
     TapeEvent,
+    TrialEvent,
     events_of_type,
 )
 from drillyard.model.transcript import ProgramEnd
@@ -46,7 +48,7 @@ class TapePrinter:
 
     def __init__(self, *, hides_truth: bool = False) -> None:
         self._hides_truth = hides_truth
-        self._is_failing = False
+        self._is_failing = self._shows_incidents = False
         self._incidents: dict[str, str] = {}  # alert key -> text when the alert fired
 
     def format_event(self, event: TapeEvent) -> str:
@@ -56,8 +58,13 @@ class TapePrinter:
 
     def _describe_event(self, event: TapeEvent) -> str:
         match event:
+            case TrialEvent():
+                # In drills without resolutions, a person's task is to finish once no incident is open.
+                self._shows_incidents = self._hides_truth and not (event.expected and event.expected.closings)
+            case HintEvent():
+                return f"hint: {' '.join(event.text.split())}"
             case ReadyEvent():
-                return f"cluster healthy, load running at {event.rate} operations/s"
+                return f"cluster ready, load running at {event.rate} operations/s"
             case FaultEvent() if not self._hides_truth:
                 return _describe_fault(event)
             case LoadEvent():
@@ -65,7 +72,8 @@ class TapePrinter:
             case AlertEvent():
                 text = event.text if event.event == OPENED else self._incidents.get(event.key, event.text)
                 self._incidents[event.key] = text
-                return f"alert {alert_status(event)}: {text} ({event.key})"
+                incident = f", incident {event.event}" if self._shows_incidents else ""
+                return f"alert {alert_status(event)}{incident}: {text} ({event.key})"
             case DetectionEvent():
                 return f"detected by the operator: {event.text!r}"
             case DiagnosisEvent():

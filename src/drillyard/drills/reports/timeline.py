@@ -8,9 +8,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from drillyard.drills.grading import mitigation
-from drillyard.drills.reports.plots import Axis, Curve, plot_row
+from drillyard.drills.reports.plots import Axis, plot_row
 from drillyard.drills.reports.statistics import CLOCKS, OWN_DETECTION
 from drillyard.drills.reports.trial_view import MILESTONE_LABELS, TrialReportView, status_label
+from drillyard.html.chart import ChartLine, ChartMoments, render_chart
 from drillyard.html.markup import Html, el
 from drillyard.model.tape import (
     BY_DRILL,
@@ -34,7 +35,9 @@ def render_timeline(trial: TrialReportView) -> Html:
         for cell in part(trial, axis)
     ]
     about = f"Times marked + or - are relative to {trial.time_origin_label} (the dashed line)."
-    return el("div", el("div", *rows, axis.draw_scale(), class_="run"), el("p", about, class_="soft"))
+    return el(
+        "div", _render_charts(trial), el("div", *rows, axis.draw_scale(), class_="run"), el("p", about, class_="soft")
+    )
 
 
 def _fault_rows(trial: TrialReportView, axis: Axis) -> Iterator[Html]:
@@ -127,16 +130,27 @@ def _load_rows(trial: TrialReportView, axis: Axis) -> Iterator[Html]:
     yield from plot_row(
         "requests failing or slow", f"{len(bad)} s", axis.draw_bars("seconds with failed or slow requests", bad, "bad")
     )
-    done = Curve([(second.at, second.operations) for second in seconds], "")
-    failed = Curve([(second.at, second.failed) for second in seconds], "bad")
-    count = sum(second.failed for second in seconds)
-    lost = status_label(f"{count} failed", "bad") if count else "none failed"
-    curves = axis.draw_curves("operations per second", [done, failed] if count else [done])
-    yield from plot_row("operations", el("span", f"up to {done.maximum:.0f}/s, ", lost), curves)
-    p50 = Curve([(second.at, second.p50_ms) for second in seconds], "")
-    p95 = Curve([(second.at, second.p95_ms) for second in seconds], "notice")
-    if not p95.maximum:
-        yield from plot_row("latency", "not recorded", Html())
-        return
-    words = el("span", f"p50 {p50.maximum:,.0f} ms, ", status_label(f"p95 {p95.maximum:,.0f} ms", "notice"))
-    yield from plot_row("peak latency", words, axis.draw_curves("latency: median and p95", [p50, p95]))
+
+
+def _render_charts(trial: TrialReportView) -> Html:
+    seconds, history = events_of_type(trial.tape, LoadEvent), trial.history
+    moments = (
+        ChartMoments("fault", [fault.at for fault in history.faults], "warn"),
+        ChartMoments("action", [change.began for change in history.mutating_actions], "notice"),
+    )
+
+    def line(name: str, field: str, colour: str) -> ChartLine:
+        return ChartLine(name, [(second.at, getattr(second, field)) for second in seconds], colour)
+
+    charts = (
+        ("Throughput", "requests/s", [line("succeeded", "operations", "link")]),
+        ("Errors", "requests/s", [line(f"{sum(one.failed for one in seconds):g} failed", "failed", "bad")]),
+        ("Latency", "ms", [line("p50", "p50_ms", "link"), line("p95", "p95_ms", "good")]),
+    )
+    drawn = (
+        render_chart(title, unit, trial.tape[-1].at, lines, moments)
+        if any(value is not None for one in lines for _, value in one.points)
+        else el("p", f"{title}: not recorded", class_="soft")
+        for title, unit, lines in charts
+    )
+    return el("div", *drawn, class_="charts")

@@ -23,6 +23,7 @@ from drillyard.drills.reports.trial_view import TrialReportView, status_label
 from drillyard.evidence.report.components import render_detail
 from drillyard.health.causes.catalogue import CAUSES
 from drillyard.html.markup import Html, el, table
+from drillyard.model.plurals import format_count
 from drillyard.model.tape import (
     LEFT_OUT,
     OPENED,
@@ -34,6 +35,7 @@ from drillyard.model.tape import (
     DetectionEvent,
     DiagnosisEvent,
     FaultEvent,
+    HintEvent,
     ReadyEvent,
     ResolutionEvent,
     RestartCheckEvent,
@@ -46,7 +48,7 @@ MAX_ROWS = 500  # maximum rows per table
 STYLE = """
 .head{color:var(--ink)}
 .scores{display:grid;grid-template-columns:repeat(auto-fit,minmax(min(100%,17rem),1fr));gap:.6rem;margin:.75rem 0}
-.score{padding:.4rem .75rem;border:1px solid var(--line);border-radius:6px}
+.score{padding:.4rem .75rem;border:1px solid var(--line);border-radius:6px;background:var(--ground)}
 """
 _HEADER_CLASSES = {GradeResult.PASSED: "head good", GradeResult.FAILED: "head", GradeResult.VOID: "head warn"}
 
@@ -78,17 +80,19 @@ def _render_header(trial: TrialReportView, title: str) -> Html:
     found = trial.grade
     shown = {reason for score in trial.scores.values() if score for reason in score.reasons}
     others = [one for reason in found.reasons[1:] if reason not in shown for one in render_detail("also", reason)]
+    if hints := events_of_type(trial.tape, HintEvent):
+        others += render_detail("help", f"{format_count(len(hints), 'hint')} used, which does not change the score")
     kind, more = el("div", found.result.value, class_="kind"), el("dl", *others, class_="steps") if others else ""
     return el("header", kind, el(title, _headline_text(trial)), more, class_=_HEADER_CLASSES[found.result])
 
 
 def _headline_text(trial: TrialReportView) -> str:
-    found = trial.grade
+    found, who = trial.grade, "You" if trial.operator == "human" else trial.operator
     if found.result is GradeResult.VOID:
         return f"The {trial.drill} trial is void (invalid): {found.reasons[0]}"
     if found.result is GradeResult.FAILED:
-        return f"{trial.operator} failed the drill {trial.drill}: {found.reasons[0]}"
-    return f"{trial.operator} passed the drill {trial.drill} with a score of {format_score(found.score or 0.0)}"
+        return f"{who} failed the drill {trial.drill}: {found.reasons[0]}"
+    return f"{who} passed the drill {trial.drill} with a score of {format_score(found.score or 0.0)}"
 
 
 def _render_sub_scores(trial: TrialReportView) -> Html:
@@ -180,6 +184,8 @@ def _action_entries(trial: TrialReportView) -> Iterator[tuple[TapeEvent, str, st
                 yield event, RESOLUTION_LABELS[event.closing], "", event.note
             case ConsentEvent():
                 yield event, f"asked for consent: {_format_requested_action(event)}", event.answer, event.reason
+            case HintEvent():
+                yield event, "used a hint", "", event.text
             case DetectionEvent():
                 began = trial.grade.clocks.in_effect
                 is_early = began is None or event.at < began

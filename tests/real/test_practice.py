@@ -1,0 +1,99 @@
+"""Plays drills in a browser from the alert to the grade, only by clicking and typing."""
+
+import signal
+from contextlib import ExitStack
+
+import pytest
+
+from drillyard.cli import exit_codes
+from tests.support.shell import PATIENCE_S, Shell
+from tools.browser import browser
+from tools.dashboard_page import DashboardPage
+
+pytestmark = [pytest.mark.timeout(600), pytest.mark.alone]
+
+
+@pytest.fixture
+def yard(tmp_path):
+    shell = Shell(tmp_path / "home")
+    yield shell
+    shell.clear()
+
+
+@pytest.fixture
+def practise(yard):
+    def stop(process):
+        process.send_signal(signal.SIGINT)
+        _, errors = process.communicate(timeout=PATIENCE_S)
+        assert (process.returncode, errors) == (exit_codes.INTERRUPTED, "")
+        assert not list(yard.home.glob("deployments/practice/data"))
+
+    def start(*words, width=1280):
+        page = DashboardPage(stack.enter_context(browser()))
+        process = stack.enter_context(yard.begin("practice", *words, "--seed", "1", "--no-browser"))
+        stack.callback(stop, process)
+        page.browser.load_page(process.stdout.readline().split()[-1], width)
+        page.see("firing")
+        return page
+
+    with ExitStack() as stack:
+        yield start
+
+
+def test_the_guided_drill_leads_to_a_pass_and_the_next_drill(practise, yard):
+    page = practise()
+    page.see("Click tikv0 under Members")
+    page.click("tikv0", within="main")
+    page.see("SIGKILL", "[aria-label=Host]")
+    page.click("Start…")
+    page.confirm()
+    page.see("Now name the cause")
+    page.diagnose("killed", "tikv0")
+    report = page.finish("Repaired")
+    assert "You passed the drill store-lost" in report
+    assert "The step-by-step guide was shown" in report
+    assert "no member is running" not in page.text()
+    page.see("1 of 60 passed")
+    assert "passed, score" in yard("practice", "--list").out
+    page.click("Next drill")
+    page.see("On call")
+    assert "Guided drill" not in page.text()
+
+
+def test_a_bad_setting_is_found_by_comparing_members_on_a_phone(practise):
+    page = practise("bad-config", width=390)
+    assert "bad-config" not in page.browser.evaluate("JSON.stringify(state)")
+    page.click("Show a hint")
+    page.see("Read the end of its log")
+    page.open_view("Logs")
+    page.fill("Search the logs", "invalid")
+    page.see("'256 megs' is invalid")
+    page.click("Settings", "TiKV config files")
+    page.see("256 megs on tikv0")
+    page.click("Edit…")
+    page.fill("value", "256MB")
+    page.confirm()
+    page.click("Overview", "tikv0", "Start…")
+    page.confirm()
+    page.diagnose("bad-config", "tikv0")
+    report = page.finish("Repaired")
+    assert "You passed the drill bad-config" in report
+    assert "1 hint used" in report
+
+
+def test_unsafe_recovery_with_the_owners_approval(practise):
+    page = practise("two-destroyed")
+    page.open_view("Notices")
+    page.see("destroyed")
+    page.open_view("Stores")
+    page.wait("document.querySelector('table').innerText.match(/Disconnected/g)?.length === 2")
+    page.click("Remove failed stores…")
+    page.see("This cannot be undone", "dialog.danger")
+    assert page.browser.evaluate("document.querySelector('dialog button.main.danger').disabled")
+    page.click("Ask the cluster owner")
+    page.see("I accept the loss")
+    page.confirm()
+    page.diagnose("host-down", "tikv0", "tikv1")
+    report = page.finish("Hand over")
+    assert "You passed the drill two-destroyed" in report
+    assert "asked for consent: remove-failed-stores" in report
