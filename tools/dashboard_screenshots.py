@@ -16,7 +16,7 @@ SIZES = {
     "web-phone": (390, 844, "dark"),
     "web-report": (1280, 1150, "light"),
 }
-INCIDENT_S = 25  # how much of the incident the charts show
+INCIDENT_S = 35  # how much of the incident the charts show
 
 
 def take_screenshots(names: Collection[str], folder: Path, root: Path, environment: Mapping[str, str]) -> None:

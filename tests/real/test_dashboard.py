@@ -174,7 +174,9 @@ def test_an_action_is_run_and_undone_with_the_keyboard(live):
     live.see("No impact", "dialog")
     activate("Confirm")
     activate("Undo")
-    live.see("Undone.")
+    live.see("No impact", "dialog")
+    activate("Confirm")
+    live.see("Done.")
     live.press("Escape")
     live.wait("document.activeElement.innerText === 'Evict leaders…'")
 

@@ -24,6 +24,7 @@ def browse_for_a_minute(environment):
             page.open_view("Stores")
             page.click("Next")
             page.see("16–30 of 200")
+            page.open_view("Clients")
             page.open_view("PD")
             page.open_view("Regions")
             seen = []

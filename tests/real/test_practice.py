@@ -58,6 +58,8 @@ def test_the_guided_drill_leads_to_a_pass_and_the_next_drill(practise, yard):
     page.click("Next drill")
     page.see("On call")
     assert "Guided drill" not in page.text()
+    page.click("Give up…", "Really give up")
+    page.wait("document.querySelector('iframe')?.contentDocument.body?.innerText.includes('You failed')")
 
 
 def test_a_bad_setting_is_found_by_comparing_members_on_a_phone(practise):
@@ -87,7 +89,9 @@ def test_unsafe_recovery_with_the_owners_approval(practise):
     page.see("destroyed")
     page.open_view("Stores")
     page.wait("document.querySelector('table').innerText.match(/Disconnected/g)?.length === 2")
+    assert "SIGKILL" not in page.browser.evaluate("JSON.stringify(state)"), "a lost host cannot report a signal"
     page.click("Remove failed stores…")
+    page.fill("members", "tikv0,tikv1")
     page.see("This cannot be undone", "dialog.danger")
     assert page.browser.evaluate("document.querySelector('dialog button.main.danger').disabled")
     page.click("Ask the cluster owner")

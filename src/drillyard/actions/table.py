@@ -4,7 +4,7 @@
     async def evict_leaders(cluster: ClusterAccess, member: StoreName) -> Any:
         '''Move all region leaders off a store, and prevent them from returning.'''
 
-The action's CLI command, Python method, MCP tool, HTTP route and dashboard button are generated from the function's
+The action's CLI command, Python method, MCP tool, HTTP route and dashboard form are generated from the function's
 name, docstring and signature. Action modules import their dependencies lazily, because `--help` loads all of them.
 """
 

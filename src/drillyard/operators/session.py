@@ -99,6 +99,7 @@ class OperatorSession:
     serve: Callable[[Callable[[], Awaitable[Any]]], Awaitable[Any]] = lambda work: work()
     _news: asyncio.Condition = field(default_factory=asyncio.Condition)
     transcript: TranscriptWriter = field(default_factory=TranscriptWriter)
+    is_abandoned: bool = False  # a person has given up, so the trial ends without waiting for its outcome
 
     def record(self, event: TapeEvent) -> None:
         self.on_record(event)

@@ -20,7 +20,7 @@ _WHERE_TO_LOOK = {
 _ANYWHERE = "Look for the member that differs from the others, under Overview and Stores. Then check Clients and PD."
 
 
-def hints_for(drill: Drill) -> tuple[str, str, str]:
+def hints_for(drill: Drill) -> list[str]:
     steps = (
         " ".join((one.action, *map(str, one.arguments.values()))) for one in drill.solutions[0].steps if one.action
     )
@@ -32,4 +32,5 @@ def hints_for(drill: Drill) -> tuple[str, str, str]:
     )
     resolution = (f"Resolution: {closing}." for closing in drill.expected.closings[:1])
     first = _WHERE_TO_LOOK.get(group_of(drill), _ANYWHERE)
-    return first, drill.expected.evidence or f"{drill.title}.", " ".join((repair, *causes, *resolution))
+    hints = first, drill.expected.evidence or f"{drill.title}.", " ".join((repair, *causes, *resolution))
+    return [" ".join(hint.split()) for hint in hints]

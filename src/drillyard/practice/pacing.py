@@ -14,6 +14,7 @@ REPLACEMENTS = {
     "live-batch": {"for_s = [70, 90]": "for_s = [280, 300]", "allowance_s = ": "allowance_s = 230 # instead of "},
     "long-recovery": {
         "region_ms = [4000, 4500]": "region_ms = [13000, 14000]",
+        "settles_s = 120": "settles_s = 360",
         "a minute": "several minutes",
         "allowance_s = ": "allowance_s = 36 # instead of ",
     },

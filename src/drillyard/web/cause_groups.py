@@ -30,7 +30,7 @@ CAUSE_GROUPS = {
         "long-transaction",
         "locks-left",
     ),
-    "No fault found": ("false-alarm", "unknown"),
+    "Other": ("false-alarm", "unknown"),
     "The machine that runs the cluster": (
         *("keeper-lost", "machine-slept", "removed", "wrong-architecture", "cannot-run"),
         *("other-release", "foreign-cluster"),

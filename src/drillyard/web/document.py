@@ -6,6 +6,7 @@ import json
 from pathlib import Path
 from typing import Any
 
+from drillyard.actions.executor import available_actions
 from drillyard.health.causes.catalogue import CAUSES
 from drillyard.html import chart
 from drillyard.html.markup import Html, el, page
@@ -41,6 +42,8 @@ def read_script() -> str:
 
 def _build_catalogue() -> dict[str, Any]:
     found = describe_actions_and_causes(CAUSES)
+    helps = {action.name: action.help for action in available_actions()}
     for action in found["actions"]:
+        action["about"] = " ".join(helps[action["name"]].split())
         action["is_dangerous"] = action["may_need_consent"] and action["name"] not in _ROUTINE_ACTIONS
     return found | {"cause_groups": CAUSE_GROUPS}

@@ -31,6 +31,8 @@ from drillyard.web.server import DashboardBackend
 from drillyard.web.session import DashboardSession
 from drillyard.web.trial_executor import TrialExecutor
 
+RETRY_S = 3.0
+
 
 class Practice:
     """Publishes the `practice` section of the dashboard state, and handles the requests of its buttons."""
@@ -44,7 +46,6 @@ class Practice:
         self._choice, self._drill = Choice(), ""
         self._hints: list[str] = []  # those that have not been shown yet
         self._session: OperatorSession | None = None
-        self._has_given_up = asyncio.Event()
         self._monitor: asyncio.Task[None] | None = None
 
     async def serve(
@@ -65,8 +66,8 @@ class Practice:
             case "hint", OperatorSession() as session if self._hints and session.pages:
                 session.record(HintEvent(text=(hint := self._hints.pop(0))))
                 self._publish(hints=[*self._status["hints"], hint], hints_left=len(self._hints))
-            case "give-up", OperatorSession():
-                self._has_given_up.set()
+            case "give-up", OperatorSession() as session if session.pages:
+                session.is_abandoned = True
                 self._publish(has_given_up=True)
             case _:
                 raise Misuse(f"{request!r:.40} is not possible now")
@@ -116,8 +117,7 @@ class Practice:
             record_pass(self._yard.home, drill, BestPass(trial.grade.score or 0.0, hints))
 
     async def _run_trial(self, drill: str, seed: int) -> GradedTrial:
-        self._hints = list(hints_for(catalogue.load(drill, seed)))
-        self._has_given_up.clear()
+        self._hints = hints_for(catalogue.load(drill, seed))
         self._publish(hints_left=len(self._hints))
         human = create_operator("human", seed, self._yard.home, lambda text: None, self._name)
 
@@ -125,26 +125,29 @@ class Practice:
             if self._status["is_guided"]:
                 session.record(HintEvent(text="The step-by-step guide was shown."))
             self._session, self._monitor = session, asyncio.create_task(self._show_cluster())
-            ends = asyncio.ensure_future(human.operate(session)), asyncio.create_task(self._has_given_up.wait())
             try:
-                await asyncio.wait([*ends, self._monitor], return_when=asyncio.FIRST_COMPLETED)
+                await human.operate(session)
             finally:
                 self._session = None
-                for task in ends:
-                    task.cancel()
-                await asyncio.wait(ends)
 
         try:
             operator = replace(human, operate=operate)
             return await self._yard.drill(drill, operator, seed=seed, name=self._name, time_limit_s=self._time_limit_s)
         finally:
-            monitor, self._monitor = self._monitor, None
-            if monitor and monitor.cancel():
-                await asyncio.wait([monitor])
-            elif monitor:
-                monitor.result()
+            if self._monitor and self._monitor.cancel():
+                await asyncio.wait([self._monitor])
+            self._monitor = None
 
     async def _show_cluster(self) -> None:
+        """Monitor the trial's cluster until the trial ends. A problem of the dashboard must not end the trial."""
+        while True:
+            try:
+                return await self._monitor_cluster()
+            except DrillyardError as error:
+                self._notify(f"the dashboard lost the cluster, and will try again: {error.problem}")
+                await asyncio.sleep(RETRY_S)
+
+    async def _monitor_cluster(self) -> None:
         dashboard = DashboardSession(self._yard.home, self._name, may_act=True, feed=self._feed)
         async with self._yard.cluster(self._name).executor() as own:
             executor = TrialExecutor(own.cluster, lambda: self._session, dashboard.add_action)

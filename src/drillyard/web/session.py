@@ -26,6 +26,7 @@ from drillyard.health.report import ClusterStatus, Problem, TimelineEntry
 from drillyard.load.progress_files import LoadStatsReader, loads_dir
 from drillyard.model.deployment import Deployment
 from drillyard.model.observation import ObservedRegions, Probe
+from drillyard.operations.host_status import hosts_down
 from drillyard.operations.poll_findings import FindingsPoller, explain_current_state
 from drillyard.operators import human
 from drillyard.output import console
@@ -34,12 +35,13 @@ from drillyard.runtimes.trial_lock import is_in_trial
 from drillyard.watch.finding_tracker import FindingsUpdate
 from drillyard.watch.outages import OutageWatcher, watch_outages
 from drillyard.watch.watcher import EVERY_S, Health, Watcher, watch_cluster
+from drillyard.web import lost_hosts
 from drillyard.web.feed import StateFeed
 from drillyard.web.state import DashboardData, DiagnosedIncident, RecordedOperatorAction, build_state
 
 HISTORY_S = 1800.0
 MAX_ENTRIES, MAX_INCIDENTS, MAX_ACTIONS = 500, 200, 200
-LARGE_CLUSTER_EVERY_S = 6.0  # the interval of the health checks; see `views.pd_tables`
+LARGE_CLUSTER_EVERY_S = 8.0  # the interval of the health checks; see `views.pd_tables`
 
 
 class DashboardSession:
@@ -133,6 +135,11 @@ class DashboardSession:
         if regions := status.observation.cluster_answer(Probe.REGIONS, ObservedRegions):
             self._data = replace(self._data, is_large=not regions.is_complete)
             watcher.every_s = LARGE_CLUSTER_EVERY_S if self.is_large else EVERY_S
+        lost = hosts_down(self._cluster) if is_in_trial(status.deployment.directory) else ()
+        if lost:
+            status = lost_hosts.without_exit_details(status, lost)
+            self._entries = deque((lost_hosts.without_kill(one, lost) for one in self._entries), MAX_ENTRIES)
+        self._data = replace(self._data, lost_hosts=lost, entries=tuple(self._entries))
         problem = await self._diagnose_problem(status)
         cause = problem.cause if problem is not None else None
         for key, episode in self._episodes.items():

@@ -96,6 +96,7 @@ class DashboardData:
     findings: tuple[ClusterFinding, ...] | None = ()  # None until they have been collected
     surveyed_problem: Problem | None = None  # the failed health check when the findings were collected
     is_large: bool = False  # the cluster has more regions than the health checks list
+    lost_hosts: tuple[str, ...] = ()  # in a trial, the members whose hosts do not respond
 
     @property
     def is_probing_writes(self) -> bool:
@@ -304,6 +305,7 @@ def _build_member_cards(known: DashboardData, picture: ClusterStatus, survivabil
         store = stores.get(row.name)
         yield {
             **json_output.member_to_json(row),
+            **({"state": "down"} if row.name in known.lost_hosts else {}),
             "exit_text": row.exit_text,
             "is_leader": row.name == leader,
             "is_critical": row.name in critical,

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from drillyard import Yard
 from drillyard.access import OperationContext
 from drillyard.drills import catalogue
 from drillyard.drills.run import TrialRequest, run_drill
@@ -13,6 +14,18 @@ from drillyard.model.tape import AlertEvent, events_of_type
 from drillyard.operators.registry import Operator
 from drillyard.practice import pacing
 from drillyard.runtimes.contract import UpRequest
+
+
+def test_an_early_right_answer_waits_for_the_recovery(tmp_path):
+    async def operate(session):
+        [alert] = await session.pages_after(0)
+        session.diagnose("slow-start", [alert.key.partition("/")[2]])
+        session.nothing_wrong()
+
+    path = tmp_path / "drill.toml"
+    path.write_text(pacing.paced_source("long-recovery"))
+    grade = asyncio.run(Yard(tmp_path).drill(str(path), operate, seed=1, runtime="virtual", time_limit_s=1200)).grade
+    assert grade.score == 1, grade.reasons
 
 
 @pytest.mark.timeout(600)

@@ -35,6 +35,7 @@ EXPRESSIONS = {"search", "match", "fullmatch", "findall", "finditer"}
 # Functions that may inspect text, each with the reason.
 ALLOWED = {
     "_parse_legacy_note": "version 0.1.0 journals store these facts only in the note",
+    "search_logs": "the user searches the text of the servers' logs",
     "record_note": "the ledger writes a note only if it has changed",
 }
 

@@ -62,7 +62,7 @@ class TapePrinter:
                 # In drills without resolutions, a person's task is to finish once no incident is open.
                 self._shows_incidents = self._hides_truth and not (event.expected and event.expected.closings)
             case HintEvent():
-                return f"hint: {' '.join(event.text.split())}"
+                return f"hint: {event.text}"
             case ReadyEvent():
                 return f"cluster ready, load running at {event.rate} operations/s"
             case FaultEvent() if not self._hides_truth:

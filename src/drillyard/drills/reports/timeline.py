@@ -145,7 +145,11 @@ def _render_charts(trial: TrialReportView) -> Html:
     charts = (
         ("Throughput", "requests/s", [line("succeeded", "operations", "link")]),
         ("Errors", "requests/s", [line(f"{sum(one.failed for one in seconds):g} failed", "failed", "bad")]),
-        ("Latency", "ms", [line("p50", "p50_ms", "link"), line("p95", "p95_ms", "good")]),
+        (
+            "Latency",
+            "ms",
+            [line("p50", "p50_ms", "link"), line("p95", "p95_ms", "soft"), line("p99", "p99_ms", "good")],
+        ),
     )
     drawn = (
         render_chart(title, unit, trial.tape[-1].at, lines, moments)

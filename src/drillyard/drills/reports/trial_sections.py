@@ -135,7 +135,9 @@ def _format_resolution(trial: TrialReportView) -> str:
 
 
 def _format_consent(event: ConsentEvent) -> str:
-    return f"consent for {_format_requested_action(event)}: {'granted' if event.granted else 'not granted'}"
+    return (
+        f"consent for {_format_requested_action(event)}: {'granted' if event.granted else 'not granted, or not needed'}"
+    )
 
 
 def _format_requested_action(event: ConsentEvent) -> str:

@@ -241,6 +241,8 @@ class _Trial:
         """Run the phases and wait until the trial ends. Re-raises the first error from a background task."""
 
         def is_over(history: TrialHistory) -> bool:
+            if self._session.is_abandoned and self._plan.operator.is_told:
+                return True
             # Only a trial in which the operator has done nothing can be given up without seeing how it ends.
             has_acted = bool(history.mutating_actions) or self._executor.is_changing or history.events(DiagnosisEvent)
             if not has_acted and (excuse := provider_outage.describe_excuse(history)):

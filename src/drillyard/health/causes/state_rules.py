@@ -77,8 +77,8 @@ STATE_RULES: tuple[StateRule, ...] = (
     ),
     StateRule(
         "clock-jump",
-        "The system clock was changed while Drillyard was waiting, or PD's timestamps or heartbeat times "
-        "disagree with this machine's clock.",
+        "A clock has jumped: PD's timestamps or heartbeat times disagree with the current time, or this machine's "
+        "clock was changed.",
         machine.detect_clock_jump,
         "a clock has jumped: {found}",
         "ordering is safe because timestamps never decrease; TTL expiry and GC may run early or late, and "

@@ -1,16 +1,20 @@
 // Buttons that change the cluster, and the dialog that shows a change's predicted cost before it is confirmed.
 
+const HOST_ACTIONS = ['start', 'stop', 'restart', 'kill', 'pause', 'resume', 'replace', 'rolling-restart', 'scale', 'add-stores', 'forget',
+  'grow-disk', 'force-new-cluster']
+const RETRY_PREDICTION_MS = 5000
 let dialog = null // the open dialog: its action, form values, prediction and result
 
 // `given` fills in the form. `custom` can replace the action's label, about, parameters and is_dangerous, and then
 // needs `toArguments` to turn its own form values into the action's arguments.
 function actionButton(name, given = {}, custom = {}) {
   const action = { ...CATALOGUE.actions.find(one => one.name === name), label: formatLabel(name), ...custom }
-  return state.may_act && button(`${action.label}…`, () => openDialog(action, given), { class: action.is_dangerous && 'danger' })
+  return state.may_act && !(state.is_attached && HOST_ACTIONS.includes(name)) && button(`${action.label}…`, () => openDialog(action, given), { class: action.is_dangerous && 'danger' })
 }
 
 function openDialog(action, given) {
   const defaults = action.parameters.map(one => [one.name, one.default ?? ''])
+  ui.focus = 'dialog [name=value]'
   dialog = { action, values: { ...Object.fromEntries(defaults), ...given }, reason: '' }
 }
 
@@ -29,21 +33,23 @@ function predictIfChanged(open) {
   else setTimeout(async () => {
     const found = open.predictedFor === values && await post('predict', requestOf(open))
     if (open.predictedFor === values) open.prediction = found
+    if (found.refusal && isLive()) setTimeout(() => { if (open.prediction === found) open.predictedFor = null }, RETRY_PREDICTION_MS)
     render()
   }, TYPING_PAUSE_MS)
 }
 
-async function runAction(open, request) {
-  Object.assign(open, { isRunning: true, result: null, undo: null })
-  open.result = await post('act', request)
+async function runAction(open) {
+  Object.assign(open, { isRunning: true, result: null })
+  const latest = await post('predict', requestOf(open))
+  if (latest.needs_consent && latest.cost !== open.prediction.cost) {
+    Object.assign(open, { prediction: latest, isAccepted: false, result: { error: 'Nothing was done, because the predicted cost has changed.' } })
+  } else open.result = await post('act', requestOf(open))
   open.isRunning = false
-  open.isUndone = request.name === 'undo'
-  if (open.result.outcome === 'held') open.predictedFor = null
-  if (dialog !== open) ui.notice = `${open.action.label}: ${open.result.error ?? (open.result.why || 'done')}`
+  if (dialog !== open) ui.notice = `${open.action.label} ${open.result.outcome ?? 'failed'}. ${open.result.error ?? open.result.why}`
   refreshReads()
   render()
   const undo = { name: 'undo', arguments: { number: open.result.number } }
-  if (open.result.outcome === 'done' && !open.isUndone && (await post('predict', undo)).refusal === '') open.undo = undo
+  if (open.result.outcome === 'done' && open.action.name !== 'undo' && (await post('predict', undo)).refusal === '') open.undo = undo
   render()
 }
 
@@ -66,9 +72,9 @@ function predictionBox({ prediction, action }) {
     el('b', null, 'Predicted cost: '), withCode(text))
 }
 
-function resultBox({ result, isUndone }) {
+function resultBox({ result }) {
   if (result.outcome !== 'done') return el('p', { class: 'callout bad' }, withCode(result.error ?? `${result.outcome}: ${result.why}`))
-  return el('div', { class: 'callout good' }, el('b', null, isUndone ? 'Undone.' : 'Done.'), facts(flatten(result.answer ?? '').slice(0, 20)))
+  return el('div', { class: 'callout good' }, el('b', null, 'Done.'), facts(flatten(result.answer ?? '').slice(0, 20).map(([name, text]) => [formatLabel(name.replace(/^\d+\./, '')), text])))
 }
 
 function actionDialog(open) {
@@ -77,10 +83,10 @@ function actionDialog(open) {
   const isDone = open.result?.outcome === 'done'
   const isPossible = prediction?.refusal === '' && !open.isRunning && !isDone
   const isRisky = action.is_dangerous || prediction?.needs_consent
-  const onsubmit = event => { event.preventDefault(); runAction(open, requestOf(open)) }
+  const onsubmit = event => { event.preventDefault(); runAction(open) }
   return el('dialog', { class: isRisky && 'danger', 'aria-label': action.label, onclose: () => { dialog = null } }, el('form', { onsubmit },
     el('h2', null, action.label), el('p', null, withCode(action.about)),
-    el('fieldset', { disabled: open.isRunning || isDone }, action.parameters.map(one => parameterField(open.values, one)),
+    el('fieldset', { disabled: open.isRunning || isDone }, action.parameters.filter(one => state.is_attached || one.name !== 'take_over').map(one => parameterField(open.values, one)),
       el('label', { class: 'field' }, 'Reason (optional)', textInput(open, 'reason', { name: 'reason' }))),
     !isDone && predictionBox(open),
     isPossible && isRisky && state.trial?.may_answer && toolbar(button('Ask the cluster owner', () => askOwner(open)),
@@ -92,5 +98,5 @@ function actionDialog(open) {
     toolbar(
       !isDone && el('button', { class: `main ${isRisky ? 'danger' : ''}`, disabled: !isPossible || (prediction.needs_consent && !open.isAccepted) }, 'Confirm'),
       button(open.result || open.isRunning ? 'Close' : 'Cancel', event => event.target.closest('dialog').close()),
-      open.undo && button('Undo', () => runAction(open, open.undo)))))
+      open.undo && actionButton('undo', open.undo.arguments, { about: `Revert “${action.label}”.`, parameters: [] }))))
 }

@@ -26,7 +26,7 @@ function clusterPage() {
   return el('div', { class: `layout ${state.trial ? 'drill' : ''}` },
     el('nav', { 'aria-label': 'Views' }, [...VIEWS.keys()].map(name => el('a', { href: `#${name}`, 'aria-current': name === current && 'page' }, formatLabel(name)))),
     el('main', { 'data-key': location.hash },
-      ui.notice && el('p', { class: 'callout titled', role: 'status' }, el('span', null, ui.notice), button('Dismiss', () => { ui.notice = '' })),
+      ui.notice && el('p', { class: 'callout titled toast', role: 'status' }, el('span', null, ui.notice), button('Dismiss', () => { ui.notice = '' })),
       member ? memberView(memberNames().find(name => encodeURIComponent(name) === member) ?? member) : VIEWS.get(current)()),
     state.trial && trialPanel(state.trial))
 }
@@ -64,7 +64,7 @@ function applyUpdate(sections) {
 const source = new EventSource('events')
 source.onmessage = event => applyUpdate(JSON.parse(event.data))
 source.onerror = () => {
-  if (state.result) source.close() // the port may soon belong to another program
+  if (state.result && !state.practice) source.close() // the server has exited
   ui.isConnected = false
   render()
 }

@@ -23,7 +23,8 @@ function momentsSince(start) {
 function chart(title, unit, allLines, { format = formatNumber, empty = 'No data in this time range.', gapS = Infinity } = {}) {
   const end = now()
   const lines = allLines.map((line, index) => ({
-    colour: SERIES_COLOURS[index % SERIES_COLOURS.length], ...line, points: line.points.filter(([at]) => at >= end - ui.spanS),
+    name: line.name, colour: line.colour ?? SERIES_COLOURS[index % SERIES_COLOURS.length],
+    points: line.points.filter(([at]) => at >= end - ui.spanS),
   }))
   const known = lines.flatMap(line => line.points).filter(([, value]) => value !== null)
   const caption = el('figcaption', null, title, ' ', el('span', { class: 'soft' }, unit))

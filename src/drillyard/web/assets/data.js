@@ -6,7 +6,9 @@ const TYPING_PAUSE_MS = 150
 
 async function post(path, body) {
   try {
-    return await (await fetch(path, { method: 'POST', body: JSON.stringify(body) })).json()
+    const response = await fetch(path, { method: 'POST', body: JSON.stringify(body) })
+    // Keep the digits of an integer that JavaScript would round, such as a timestamp.
+    return JSON.parse(await response.text(), (_, value, { source } = {}) => /^\d{16,}$/.test(source) ? source : value)
   } catch {
     return { error: 'The dashboard server is not responding.' }
   }
@@ -24,7 +26,7 @@ function read(name, args = {}, everyS = 5) {
     setTimeout(async () => {
       if (reads.get(key) !== entry) return
       entry.dueAt = Infinity
-      entry.result = await post('view', { name, arguments: args })
+      entry.result = { data: entry.result.data, ...await post('view', { name, arguments: args }) }
       entry.isLoading = false
       if (entry.dueAt && (isLive() || name.startsWith('view:metric'))) entry.dueAt = now() + everyS
       render()
@@ -45,8 +47,9 @@ function forgetHiddenReads() {
 
 // Show a read's result with `build`, or why there is none.
 function shown({ data, error, note }, build) {
-  if (error) return el('p', { class: 'warn' }, withCode(`Could not be read: ${error}`))
-  return data === undefined ? el('p', { class: 'soft loading' }, 'Loading…') : el('div', null, build(data), note && soft(withCode(note)))
+  if (data === undefined) return error ? el('p', { class: 'warn' }, withCode(`Could not be read: ${error}`)) : el('p', { class: 'soft loading' }, 'Loading…')
+  return el('div', null, el('div', { class: error && 'stale' }, build(data)), note && soft(withCode(note)),
+    error && el('p', { class: 'warn' }, withCode(`This is out of date. The latest read failed: ${error}`)))
 }
 
 const problemList = problems => el('div', null, problems.slice(0, 5).map(text => el('p', { class: 'warn' }, withCode(text))),

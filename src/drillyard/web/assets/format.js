@@ -8,6 +8,8 @@ const formatNumber = new Intl.NumberFormat('en', { notation: 'compact', maximumS
 const formatAgo = seconds => `${formatDuration(Math.max(0, seconds))} ago`
 const formatMs = ms => Math.abs(ms) < 1000 ? `${formatNumber(ms)} ms` : `${formatNumber(ms / 1000)} s`
 const contains = (text, search) => (search ?? '').toLowerCase().split(' ').every(word => text.toLowerCase().includes(word))
+const wordsOf = text => text.toLowerCase().match(/\w+/g) ?? []
+const startsWords = (text, search) => wordsOf(search).every(start => wordsOf(text).some(word => word.startsWith(start)))
 
 function formatDuration(seconds) {
   const [size, unit] = [[86400, 'days'], [3600, 'h'], [60, 'min']].find(([size]) => Math.abs(seconds) >= 2 * size) ?? [1, 's']

@@ -4,7 +4,7 @@ const answer = { search: '', cause: '', subjects: new Set(), other: '', resoluti
 const RESOLUTIONS = {
   done: ['Repaired', 'You fixed the cause itself, or made the requested change.'],
   'hand-over': ['Hand over', 'You helped clients as far as you can, but someone else must fix the cause. Or you decline the request.'],
-  'nothing-wrong': ['Nothing wrong', 'A false alarm, or it clears up by itself.'],
+  'nothing-wrong': ['Nothing wrong', 'No action is needed: it is false, harmless, or clears up by itself.'],
 }
 
 function trialPanel(trial) {
@@ -27,7 +27,7 @@ function trialPanel(trial) {
 
 function trialClock({ paged_at, due_at }) {
   const left = due_at > now() ? `at least ${formatClock(due_at - now())} left` : 'time is nearly up'
-  return paged_at && el('span', { role: 'timer' }, el('b', null, formatClock(Math.max(0, now() - paged_at))), ` · ${left}`)
+  return paged_at && el('span', { role: 'timer', title: 'Time since the alert. The limit counts from the fault, which may have come earlier.' }, el('b', null, formatClock(Math.max(0, now() - paged_at))), ` · ${left}`)
 }
 
 const rules = trial => el('details', null, el('summary', null, 'How you are graded'),
@@ -43,10 +43,10 @@ async function submit(path, name, given = {}) {
 }
 
 function causePicker(meanings) {
-  const groups = Object.entries({ 'This drill': Object.keys(state.causes), ...CATALOGUE.cause_groups })
-    .map(([group, names]) => [group, names.filter(name => contains(`${group} ${name} ${meanings[name]}`, answer.search))])
+  const groups = Object.entries({ ...CATALOGUE.cause_groups, Other: [...CATALOGUE.cause_groups.Other, ...Object.keys(state.causes)].sort() })
+    .map(([group, names]) => [group, names.filter(name => startsWords(`${group} ${name} ${meanings[name]}`, answer.search))])
     .filter(([, names]) => names.length)
-  const choose = name => { answer.cause = name; ui.focus = '.subjects input' }
+  const choose = name => { answer.cause = name; ui.focus = '.subjects input'; document.querySelector('aside').scrollTop = 0 }
   return el('div', null, searchInput(answer, 'search', 'Search causes'), el('div', { class: 'causes', 'data-key': answer.search },
     !groups.length && soft('No cause matches.'),
     groups.map(([group, names]) => el('details', { open: Boolean(answer.search) }, el('summary', null, group),
@@ -65,13 +65,14 @@ function diagnosisForm(trial) {
   const subjectBox = name => el('label', { class: 'choice' },
     el('input', { type: 'checkbox', checked: subjects.has(name), onchange: () => subjects.delete(name) || subjects.add(name) }), name)
   return el('div', null, el('h3', null, '1. Name the root cause'),
+    el('small', null, 'Name what started it, not only its symptom. You can submit several, one per member or job.'),
     el('div', { role: 'status' }, Object.entries(trial.answers).map(([subject, cause]) => el('p', { class: 'titled' },
       el('span', null, 'Submitted: ', el('b', null, cause), ` in ${subject || 'the cluster'}`),
       button(subject ? 'Withdraw' : 'Withdraw all', () => submit('answer', 'withdraw', { members: subject ? [subject] : [] }))))),
     !answer.cause ? causePicker(meanings) : el('form', { onsubmit },
       el('p', { class: 'callout' }, el('b', null, answer.cause), el('small', null, withCode(meanings[answer.cause]))),
       el('fieldset', { class: 'subjects' }, el('legend', null, 'Where does it originate?'), memberNames().map(subjectBox)),
-      searchInput(answer, 'other', 'Or the name of a job or service'), el('small', null, 'Leave both empty for a cluster-wide cause.'),
+      searchInput(answer, 'other', 'Or a job or service that causes it'), el('small', null, 'Leave both empty for a cluster-wide cause.'),
       toolbar(el('button', { class: 'main' }, 'Submit diagnosis'), button('Back', () => { answer.cause = '' }))))
 }
 
@@ -82,6 +83,6 @@ function resolutionForm(trial) {
       el('input', { type: 'radio', name: 'resolution', checked: answer.resolution === name, onchange: () => { answer.resolution = name } }),
       el('span', null, el('b', null, label), el('small', null, about)))),
     answer.resolution && !Object.keys(trial.answers).length && el('p', { class: 'warn' }, 'You have not submitted a cause. Only a completed change request needs none.'),
-    toolbar(textInput(answer, 'note', { placeholder: 'Note (optional)', 'aria-label': 'Note', size: 14 }),
-      el('button', { class: 'main', disabled: !answer.resolution }, 'End the drill')))
+    el('label', { class: 'field' }, 'Note (optional)', textInput(answer, 'note')),
+    toolbar(el('button', { class: 'main', disabled: !answer.resolution }, 'End the drill')))
 }

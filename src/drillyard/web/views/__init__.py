@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
@@ -11,18 +12,21 @@ from drillyard.actions.requests import Outcome
 from drillyard.actions.table import action_named
 from drillyard.errors import DrillyardError, Misuse
 from drillyard.inputs.records import convert
+from drillyard.watch.metric_history import MAX_SCRAPED_MEMBERS, scrape_unrecorded
 from drillyard.web.views import logs, metrics, settings
 from drillyard.web.views.pd_tables import PdTables
 
-MAX_EXACT_INTEGER = 2**53  # JavaScript would round larger integers, such as timestamps
-_PD_REQUESTS = {"pd-get": 1, "config": 1, "schedulers": 4, "pd-members": 4, "etcd-status": 2}  # per PD member
+# About how many requests an action makes to PD. Each also rediscovers the members of an attached cluster.
+_PD_REQUESTS, _DISCOVERY_REQUESTS = {"pd-get": 3, "config": 1, "schedulers": 4, "pd-members": 6, "etcd-status": 2}, 4
+_PD_PATHS = ("/operators", "/gc/safepoint", "/stores/limit", "/config/rules")
 
 
 @dataclass(frozen=True, slots=True)
 class _Query:
     members: list[str] = field(default_factory=list)
-    text: str = ""  # a search, a metric's name, a source of settings, or the hexadecimal key at which regions start
+    text: str = ""  # a search, a metric's name, a source of settings or a start key
     label: str = ""  # a metric's labels, or the lowest log level
+    path: str = ""
     last_s: float = 300.0
 
 
@@ -30,21 +34,22 @@ class ViewReader:
     def __init__(self, executor: ActionExecutor, is_large: Callable[[], bool]) -> None:
         self._executor = executor
         self._pd = PdTables(executor.cluster, is_large)
+        self._scrape_lock = asyncio.Lock()  # a view asks for many charts of the same members at once
 
     async def read(self, name: str, arguments: Mapping[str, Any]) -> dict[str, Any]:
         """Read a view's data or run a read-only action. A failure is part of what the view shows."""
         try:
             if name.startswith("view:"):
-                return {"data": _with_exact_integers(await self._read_view(name, convert(arguments, _Query, name)))}
+                return {"data": await self._read_view(name, convert(arguments, _Query, name))}
             if action_named(name).changes:
                 raise Misuse(f"{name} changes the cluster", "send it to `act`")
-            await self._pd.wait_for_budget(_PD_REQUESTS.get(name, 0), is_to_each_member=True)
+            await self._pd.wait_for_budget(_PD_REQUESTS.get(name, 0) + _DISCOVERY_REQUESTS)
             result = await self._executor.call(name, arguments)
         except DrillyardError as error:
             return {"error": error.problem}
         if result.outcome is not Outcome.DONE:
             return {"error": result.why}
-        return {"data": _with_exact_integers(result.value), "note": result.truncated}
+        return {"data": result.value, "note": result.truncated}
 
     async def _read_view(self, name: str, query: _Query) -> Any:
         cluster = self._executor.cluster
@@ -56,6 +61,8 @@ class ViewReader:
                 return await self._pd.stores()
             case "regions":
                 return await self._pd.regions(query.text)
+            case "pd" if query.path in _PD_PATHS:
+                return await self._pd.get(query.path)
             case "logs":
                 return await logs.search_logs(cluster, members, query.text, query.label)
             case "settings":
@@ -63,13 +70,8 @@ class ViewReader:
             case "metric-names":
                 return await metrics.list_metrics(cluster, members)
             case "metric":
+                del members[MAX_SCRAPED_MEMBERS:]
+                async with self._scrape_lock:
+                    await scrape_unrecorded(cluster, members)
                 return await metrics.read_metric(cluster, members, query.text, query.label, query.last_s)
         raise Misuse(f"unknown view {name!r:.60}")
-
-
-def _with_exact_integers(value: Any) -> Any:
-    if isinstance(value, dict):
-        return {key: _with_exact_integers(one) for key, one in value.items()}
-    if isinstance(value, list | tuple):
-        return [_with_exact_integers(one) for one in value]
-    return str(value) if isinstance(value, int) and abs(value) > MAX_EXACT_INTEGER else value

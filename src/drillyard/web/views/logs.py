@@ -8,6 +8,7 @@ from typing import Any
 
 from drillyard.access import ClusterAccess
 from drillyard.errors import DrillyardError
+from drillyard.health.log_lines import parse_log_time
 from drillyard.model.member import DeployedMember
 from drillyard.operations import status
 from drillyard.operations.host_status import require_host_reachable
@@ -25,18 +26,19 @@ async def search_logs(
     Console output has no level or time. It passes every level, and stays next to the line before it.
     """
     hidden = LEVELS[: LEVELS.index(level)] if level in LEVELS else ()
-    found, problems = [], []
+    found, problems = list[dict[str, Any]](), []
     for member in members[:MAX_MEMBERS]:
         try:
-            require_host_reachable(cluster, member.name)
+            if not member.is_attached:
+                require_host_reachable(cluster, member.name)
             lines = await status.logs(cluster, member.name, SEARCHED_LINES)
         except DrillyardError as error:
             problems.append(error.problem)
             continue
-        time = ""
+        time = 0.0
         for line in lines:
             prefix = _PREFIX.match(line.text)
-            time, own_level = (prefix[1], prefix[2].lower()) if prefix else (time, "")
+            time, own_level = (parse_log_time(line.text, time), prefix[2].lower()) if prefix else (time, "")
             if own_level not in hidden and text.lower() in line.text.lower():
                 message = line.text[prefix.end() if prefix else 0 :]
                 found.append({"time": time, "member": member.name, "level": own_level, "text": message})

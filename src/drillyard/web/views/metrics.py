@@ -32,8 +32,6 @@ async def read_metric(
     cluster: ClusterAccess, members: Sequence[DeployedMember], name: str, labels: str, last_s: float
 ) -> dict[str, Any]:
     """Return the metric's lines, each the sum of the member's series whose labels contain `labels`."""
-    members = members[: metric_history.MAX_SCRAPED_MEMBERS]
-    await metric_history.scrape_unrecorded(cluster, members)
     files = {one.name: metric_history.select_scrapes(cluster, one.name, last_s, MAX_POINTS) for one in members}
     return await asyncio.to_thread(_build_lines, files, name, labels)
 

@@ -16,9 +16,8 @@ from drillyard.clients import response_parsing
 from drillyard.clients.pd_throttling import RegionBudget, SharedRead
 from drillyard.errors import Misuse
 from drillyard.inputs.quantities import parse_bytes
-from drillyard.model.topology import Role
 
-REQUESTS_PER_S, REQUEST_BURST = 0.7, 12
+REQUESTS_PER_S, REQUEST_BURST = 0.7, 24
 STORE_LIST_LIFETIME_S = 10.0
 SMALL_CLUSTER_REGIONS, PAGE_REGIONS = 1024, 50
 ALL_STORES = "/stores?state=0&state=1&state=2"  # includes tombstones
@@ -31,10 +30,10 @@ class PdTables:
         self._budget = RegionBudget(REQUESTS_PER_S, REQUEST_BURST)
         self.stores = SharedRead(self._read_stores, lambda _: STORE_LIST_LIFETIME_S if is_large() else 0.0)
 
-    async def wait_for_budget(self, requests: int, *, is_to_each_member: bool = False) -> None:
-        if requests and self._is_large():
-            wait_s, pds = self._budget.wait_s, len(self._cluster.deployment.members_with_role(Role.PD))
-            self._budget.spend(requests * (pds if is_to_each_member else 1))
+    async def wait_for_budget(self, requests: int) -> None:
+        if self._is_large():
+            wait_s = self._budget.wait_s
+            self._budget.spend(requests)
             await asyncio.sleep(wait_s)
 
     async def get(self, path: str) -> Any:

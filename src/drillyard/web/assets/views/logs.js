@@ -17,12 +17,15 @@ function logsView() {
 
 const logLines = ({ lines, problems }, count) => [problemList(problems), lines.length > 0 && el('div', { class: 'log' },
   lines.slice(0, count).map(line => el('div', { class: line.level }, el('b', null, line.member), ' ',
-    el('span', { class: 'soft' }, line.level ? `${line.time.slice(11, 19)} ${line.level.toUpperCase()} ` : 'console '), line.text)))]
+    el('span', { class: 'soft' }, line.level ? `${formatTime(line.time)} ${line.level.toUpperCase()} ` : 'console '), line.text)))]
 
 const noticesView = () => [viewTitle('Notices'), panel('From other teams', actionButton('post-notice'), shown(read('notices'), notices =>
   table('notices', notices, [['Posted', 'ago_s', seconds => mark(formatAgo(seconds), 'soft')], ['Notice', 'text']])))]
 
-const eventsView = () => [viewTitle('Events'), panel('Since the dashboard started', null, table('events', [...state.events].reverse(), [
+const eventsAndAlerts = () => [...state.events, ...state.trial?.tickets.map(one => ({ ...one, lane: 'alert', tone: 'bad' })) ?? []]
+  .sort((one, other) => other.at - one.at)
+
+const eventsView = () => [viewTitle('Events'), panel('Since the dashboard started', null, table('events', eventsAndAlerts(), [
   ['Time', 'at', formatTime],
   ['Kind', event => ({ gate: 'health check', outage: 'write outage' })[event.lane] ?? event.lane, (kind, event) => mark(kind, event.tone)],
   ['Lasted', event => event.end === undefined ? null : (event.end ?? now()) - event.at, (seconds, event) => event.end ? formatDuration(seconds) : 'ongoing'],

@@ -1,4 +1,4 @@
-// One member: its actions, log, host, network, files and, for PD, its etcd database.
+// One member: its actions, key metrics, log, host, network, files and, for PD, its etcd database.
 
 const ACTIONS_IN_PANELS = ['end-process', 'etcd-defragment', 'force-new-cluster', 'pd-recover']
 
@@ -8,11 +8,13 @@ function memberView(name) {
   const given = { member: name }
   const offered = CATALOGUE.actions.filter(action => member.can.includes(action.name) && !ACTIONS_IN_PANELS.includes(action.name))
   const buttons = isDangerous => toolbar(offered.filter(one => one.is_dangerous === isDangerous).map(one => actionButton(one.name, given)))
+  const peers = [name, ...memberNames(member.role).filter(other => other !== name).slice(0, 4)]
   const openLogs = () => { logSearch.members = name }
   return [
     viewTitle([name, ' ', mark(member.state, memberTone(member))]),
     soft([`${member.kind} ${formatLabel(member.role)} ${member.version}`, member.addresses.client, memberSummary(member)].filter(Boolean).join(' · ')),
     state.may_act && panel('Actions', null, buttons(false), buttons(true)),
+    el('div', { class: 'charts low' }, KEY_CHARTS[member.role].slice(0, 3).map(one => metricChart(one, peers))),
     panel('Log, newest first', el('a', { href: '#logs', onclick: openLogs }, 'Search this log'),
       shown(read('view:logs', { members: [name] }, 3), found => logLines(found, 6))),
     member.role === 'pd' && etcdPanel(given),
@@ -37,10 +39,10 @@ function hostDetails(host, given) {
     table('listeners', host.listeners ?? [], [['Listening on', 'address'], ['Program', 'program'], ['PID', 'pid'],
       ['', ({ pid }) => !state.members.some(one => one.pid === pid) && actionButton('end-process', { ...given, pid })],
     ], { empty: "Nothing is listening on this member's port." }),
-    table('directories', host.directories, [['Directory', 'path'], ['In use', one => one.is_data_dir ? 'yes' : 'no'], ['Files', 'files'],
+    table('directories', host.directories, [['Directory', 'path'], ['Configured', one => one.is_data_dir ? 'yes' : 'no'], ['Files', 'files'],
       ['Size', 'bytes', formatBytes], ['Oldest file', 'oldest_file_age_s', formatAgo], ['Changed', 'changed_ago_s', formatAgo],
       ['', one => !one.is_data_dir && actionButton('set-data-dir', { ...given, path: one.path })]], { empty: 'No data directory.' }),
-    el('details', null, el('summary', null, 'Command line'), el('pre', { class: 'block' }, host.flags.join('\n'))),
+    el('details', null, el('summary', null, "The member's command line"), el('pre', { class: 'block' }, host.flags.join('\n'))),
   ]
 }
 
@@ -49,6 +51,7 @@ const pingTable = links => table('links', Object.entries(links).map(([to, link])
   ['Fastest', 'min_ms', formatMs], ['Median', 'median_ms', formatMs], ['Slowest', 'max_ms', formatMs]], { tone: link => !link.reachable && 'bad' })
 
 const fileTable = (files, given) => [
+  Object.keys(files.old_logs).length > 1 && toolbar(actionButton('delete-files', { ...given, pattern: 'logs/*' }, { label: 'Delete all old logs' })),
   table('old logs', Object.entries(files.old_logs), [['Old log', 0], ['Size', 1, formatBytes],
     ['', ([pattern]) => actionButton('delete-files', { ...given, pattern }, { label: 'Delete' })]], { empty: 'No old log files.' }),
   el('details', null, el('summary', null, formatCount(files.data.length, 'data file')), el('pre', { class: 'block' }, files.data.join('\n'))),

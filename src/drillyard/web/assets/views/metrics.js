@@ -33,9 +33,16 @@ function metricChart(metric, members) {
   const isHistogram = ['histogram', 'summary'].includes(data?.kind)
   const hasUnit = pattern => pattern.test(name) && !(isHistogram && part === 'rate')
   const format = hasUnit(/_bytes/) ? formatBytes : hasUnit(/(?<!micro|time)_sec(ond)?s$/) ? seconds => formatMs(1000 * seconds) : formatNumber
-  const lines = data?.lines.map(line => ({ name: line.name, points: line[part] ?? [] })) ?? []
+  const lines = data?.lines.map(line => ({ name: line.name, colour: colourOf(line.name), points: line[part] ?? [] })) ?? []
+  if (new Set(lines.map(line => line.colour)).size < lines.length) lines.forEach(line => { line.colour = undefined })
   const empty = error ?? (data ? 'No samples yet. Metrics are read every 10 s.' : 'Loading…')
   return chart(title, part === 'rate' ? 'per second' : isHistogram ? 'mean' : unit, lines, { format, empty })
+}
+
+// A member keeps its colour on every chart, as long as there are enough colours.
+function colourOf(name) {
+  const peers = memberNames(state.members.find(one => one.name === name)?.role)
+  return peers.length <= SERIES_COLOURS.length ? SERIES_COLOURS[peers.indexOf(name)] : undefined
 }
 
 function chartedMembers(role) {
@@ -59,7 +66,7 @@ function metricsView() {
   ]
 }
 
-const chosenMetric = members => panel(metricSearch.name, null, shown(readMetric(metricSearch, members), ({ labels, lines }) => [
+const chosenMetric = members => panel(metricSearch.name, null, shown(readMetric({ name: metricSearch.name }, members), ({ labels, lines }) => [
   labels.length > 0 && toolbar(el('label', null, 'Series',
     selectInput(metricSearch, 'label', Object.fromEntries([['', 'sum of all'], ...labels.map(one => [one, one])])))),
   !lines.length && soft('These members have not reported this metric.'),

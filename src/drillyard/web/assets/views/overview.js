@@ -1,11 +1,12 @@
 // The first view: what clients experience, what is wrong, and the members.
 
 const MAX_MEMBER_CARDS = 12
+const MAX_CLOCK_LEAD_S = 30
 const CHECK_MARKS = { holds: ['passed', 'good'], violated: ['failed', 'bad'], unknown: ['unknown', 'warn'] }
 
 const overviewView = () => [
   viewTitle('Overview', timeRange()), headline(state.head), clientCharts(),
-  panel('Members', actionButton('rolling-restart'), memberList(), state.tolerates.map(line => soft(withCode(line.replace(/^tolerates/, 'The cluster tolerates'))))),
+  panel('Members', actionButton('rolling-restart', {}, { label: 'Restart all in turn' }), memberList(), isLive() && clockWarning(), state.tolerates.map(line => soft(withCode(line.replace(/^tolerates/, 'The cluster tolerates'))))),
   findingsPanel(),
   panel('Health checks', null, table('health checks', state.gates, [
     ['Check', 'gate'], ['Result', 'status', status => mark(...CHECK_MARKS[status])],
@@ -34,6 +35,11 @@ function clientCharts() {
     chart('Client throughput', 'requests/s', [line('succeeded', 1, 'link')], { gapS: 8 }),
     chart('Client errors', 'requests/s', [line('failed', 2, 'bad')], { gapS: 8 }),
     chart('Client latency', '', [line('p50', 3, 'link'), line('p99', 4, 'good')], { gapS: 8, format: formatMs }))
+}
+
+function clockWarning() {
+  const aheadS = read('pd-members', {}, 10).data?.timestamps_ahead_s
+  return aheadS > MAX_CLOCK_LEAD_S && el('p', { class: 'callout warn' }, `PD's timestamps are ${formatDuration(aheadS)} ahead of the clock.`)
 }
 
 function memberTone({ state: process, store_state }) {

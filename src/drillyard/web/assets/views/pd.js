@@ -1,7 +1,7 @@
 // PD: its members, scheduling, garbage collection and placement rules.
 
 const pdQuery = { typed: '', path: '' }
-const readPd = path => read('pd-get', { path })
+const readPd = path => read('view:pd', { path })
 
 const pdView = () => [
   viewTitle('PD'),

@@ -5,6 +5,7 @@ const SETTING_SOURCES = { pd: 'PD, in effect', tikv: 'TiKV, in effect', 'pd-file
 
 function settingsView() {
   const { source } = settingsChoice
+  const { pd, tikv } = SETTING_SOURCES
   const action = { pd: 'set', tikv: 'set-store-config' }[source] ?? 'edit-config'
   const valueLine = setting => ({ value, members }) => el('div', { class: 'titled' },
     el('span', null, el('code', null, value === '' ? '(empty)' : value ?? '(not set)'), members.length > 0 &&
@@ -12,7 +13,7 @@ function settingsView() {
     actionButton(action, { setting, value: value ?? '', ...members.length === 1 && { member: members[0] } }, { label: 'Edit' }))
   const valueLines = (_, row) => [row.values.slice(0, 8).map(valueLine(row.name)), row.values.length > 8 && soft(`and ${row.values.length - 8} more values`)]
   return [
-    viewTitle('Settings', tabs(settingsChoice, 'source', SETTING_SOURCES, 'Source')),
+    viewTitle('Settings', tabs(settingsChoice, 'source', state.is_attached ? { pd, tikv } : SETTING_SOURCES, 'Source')),
     panel(SETTING_SOURCES[source], actionButton(action), shown(read('view:settings', { text: source }, 15), ({ rows, problems }) => [
       problemList(problems),
       soft(source === 'pd' ? 'All PD members share the settings that can be changed here.'

@@ -3,13 +3,12 @@
 const regionPages = { starts: [''], key: '' }
 
 function storesView() {
-  const lost = state.members.filter(one => one.role === 'tikv' && one.state !== 'running').map(one => one.name)
   const found = read('view:stores', {}, 3)
   return [
     viewTitle('Stores', actionButton('add-stores', { tikv: memberNames('tikv').length + 1 }), actionButton('scale')),
-    panel('State and space', null, shown(found, storeTable), soft("Click a store's name for its log, host, network and further actions.")),
+    panel('State and space', null, shown(found, storeTable), soft("A store measures its disk once a minute. Click its name for its log, host, network and further actions.")),
     panel('Balance', null, shown(found, balanceTable)),
-    state.may_act && panel('Last resort', actionButton('remove-failed-stores', { members: lost.join(',') }),
+    state.may_act && panel('Last resort', actionButton('remove-failed-stores'),
       soft('Unsafe recovery brings back regions whose majority of replicas is gone for good. It can lose acknowledged writes.')),
   ]
 }
@@ -21,9 +20,9 @@ const storeTable = stores => table('stores', byMember(stores), [
   ['Store', memberOfStore, memberLink], ['ID', 'id'], ['State', 'state_name', text => mark(text, text === 'Up' ? 'good' : 'warn')],
   ['Heartbeat', store => store.last_heartbeat ? now() - store.last_heartbeat : null, formatAgo], ['Slow score', 'slow_score'],
   ['Free', store => store.capacity ? store.available / store.capacity : null,
-    (share, store) => `${Math.round(100 * share)} % of ${formatBytes(store.capacity)}`],
+    (share, store) => el('span', { class: share < 0.3 && 'mark warn' }, `${Math.round(100 * share)} % of ${formatBytes(store.capacity)}`)],
   ['Data', 'used_size', formatBytes], ['Labels', store => store.labels?.map(({ key, value }) => `${key}=${value}`).join(' ')],
-  ['', store => store.state_name !== 'Tombstone' && actionButton('set-label', { member: memberOfStore(store) })],
+  ['', store => store.state_name !== 'Tombstone' && ['set-label', 'compact'].map(name => actionButton(name, { member: memberOfStore(store) }))],
 ], { empty: 'PD lists no stores.', pageSize: 15 })
 
 const balanceTable = stores => table('balance', byMember(stores).filter(store => store.state_name !== 'Tombstone'), [
