@@ -51,7 +51,7 @@ def controls_for(session: DashboardSession, executor: ActionExecutor) -> Cluster
         return [line.text for line in await status.logs(executor.cluster, member, lines)][-lines:]
 
     return ClusterControls(
-        executor, logs, session.forward_to_trial, ViewReader(executor, lambda: session.is_large).read
+        executor, logs, session.forward_to_trial, ViewReader(session.cluster, executor, lambda: session.is_large).read
     )
 
 

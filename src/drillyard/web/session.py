@@ -14,7 +14,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from drillyard.access import OperationContext
+from drillyard.access import ClusterAccess, OperationContext
 from drillyard.actions.requests import ActionResult
 from drillyard.drills.trial.public_view import read_trial_status
 from drillyard.errors import DrillyardError
@@ -64,6 +64,10 @@ class DashboardSession:
         self.feed.publish(build_state(self._data))
 
     # ---- interface for the HTTP server ----
+
+    @property
+    def cluster(self) -> ClusterAccess:
+        return self._cluster.without_progress()
 
     @property
     def is_large(self) -> bool:

@@ -29,7 +29,7 @@ def test_each_change_has_a_button():
 
 def test_a_view_cannot_change_the_cluster():
     cluster = troubled()
-    found = asyncio.run(ViewReader(ActionExecutor(cluster), lambda: False).read("start", {"member": "tikv1"}))
+    found = asyncio.run(ViewReader(cluster, ActionExecutor(cluster), lambda: False).read("start", {"member": "tikv1"}))
     assert (found, cluster.asked) == ({"error": "start changes the cluster"}, [])
 
 

@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from drillyard.access import ClusterAccess
 from drillyard.actions.executor import ActionExecutor
 from drillyard.actions.requests import Outcome
 from drillyard.actions.table import action_named
@@ -17,7 +18,7 @@ from drillyard.web.views import logs, metrics, settings
 from drillyard.web.views.pd_tables import PdTables
 
 # About how many requests an action makes to PD. Each also rediscovers the members of an attached cluster.
-_PD_REQUESTS, _DISCOVERY_REQUESTS = {"pd-get": 3, "config": 1, "schedulers": 4, "pd-members": 6, "etcd-status": 2}, 4
+_PD_REQUESTS, _DISCOVERY_REQUESTS = {"pd-get": 3, "config": 1, "schedulers": 4, "pd-members": 6, "etcd-status": 2}, 6
 _PD_PATHS = ("/operators", "/gc/safepoint", "/stores/limit", "/config/rules")
 
 
@@ -31,9 +32,12 @@ class _Query:
 
 
 class ViewReader:
-    def __init__(self, executor: ActionExecutor, is_large: Callable[[], bool]) -> None:
+    """Views read through `cluster`, whose member list the health checks keep up to date."""
+
+    def __init__(self, cluster: ClusterAccess, executor: ActionExecutor, is_large: Callable[[], bool]) -> None:
         self._executor = executor
-        self._pd = PdTables(executor.cluster, is_large)
+        self._cluster = cluster
+        self._pd = PdTables(cluster, is_large)
         self._scrape_lock = asyncio.Lock()  # a view asks for many charts of the same members at once
 
     async def read(self, name: str, arguments: Mapping[str, Any]) -> dict[str, Any]:
@@ -52,9 +56,8 @@ class ViewReader:
         return {"data": result.value, "note": result.truncated}
 
     async def _read_view(self, name: str, query: _Query) -> Any:
-        cluster = self._executor.cluster
-        if not cluster.deployment.is_attached or set(query.members) - {one.name for one in cluster.deployment.members}:
-            await cluster.refresh()  # on an attached cluster, this is a request to PD
+        cluster = self._cluster
+        await cluster.connect()
         members = [cluster.member(member) for member in query.members]
         match name.removeprefix("view:"):
             case "stores":

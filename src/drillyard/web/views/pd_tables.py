@@ -14,10 +14,11 @@ from urllib.parse import quote
 from drillyard.access import ClusterAccess
 from drillyard.clients import response_parsing
 from drillyard.clients.pd_throttling import RegionBudget, SharedRead
-from drillyard.errors import Misuse
+from drillyard.errors import Misuse, WrongState
 from drillyard.inputs.quantities import parse_bytes
+from drillyard.model.topology import Role
 
-REQUESTS_PER_S, REQUEST_BURST = 0.7, 24
+REQUESTS_PER_S, REQUEST_BURST = 0.7, 30
 STORE_LIST_LIFETIME_S = 10.0
 SMALL_CLUSTER_REGIONS, PAGE_REGIONS = 1024, 50
 ALL_STORES = "/stores?state=0&state=1&state=2"  # includes tombstones
@@ -37,10 +38,14 @@ class PdTables:
             await asyncio.sleep(wait_s)
 
     async def get(self, path: str) -> Any:
-        """Read from PD. Asking all members at once answers sooner during a fault, but costs PD more."""
+        """Read from PD. The usual client copes better with a fault, but also rediscovers an attached cluster."""
+        if not self._is_large():
+            return await self._cluster.pd.read_from_any_member(path)
         await self.wait_for_budget(1)
-        pd = self._cluster.pd
-        return await (pd.request("GET", path) if self._is_large() else pd.read_from_any_member(path))
+        for pd in self._cluster.deployment.members_with_role(Role.PD):
+            if pd.running and not (pd.paused or pd.unreachable):
+                return (await self._cluster.ask(pd, "GET", f"/pd/api/v1{path}")).json_or_raise()
+        raise WrongState("no PD member is responding")
 
     async def _read_stores(self) -> list[dict[str, Any]]:
         rows = []
