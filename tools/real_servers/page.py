@@ -86,7 +86,8 @@ def _format_ranking(virtual: Sequence[Record], real: Sequence[Record]) -> Iterat
     same, correlation = sum(left.result is right.result for left, right in pairs), rank_correlation([*scores.values()])
     drills = sorted({drill for drill, _ in scores})
     yield (
-        f"On {format_count(len(drills), 'drill')}, pass and fail agree in **{same} of {len(pairs)}** trials ({same / len(pairs):.0%}). "
+        f"On {format_count(len(drills), 'drill')}, pass and fail agree in **{same} of {len(pairs)}** trials "
+        f"({same / len(pairs):.0%}). "
         f"The rank correlation of the scores is **{'undefined' if correlation is None else f'{correlation:.2f}'}**. "
         "Each cell shows the score on virtual time, and then on real servers."
     )
