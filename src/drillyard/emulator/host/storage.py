@@ -167,6 +167,7 @@ class Storage:
         self._is_syncing = False  # true from submitting a sync until the loop has handled its completion
         self._sync_began: float | None = None  # start time of the sync in progress
         # Injected sync delay: (seconds, event that interrupts the wait).
+        self.sync_wait_s: Callable[[], float] | None = None  # returns how long other I/O holds up an fsync
         self._delay: tuple[float, threading.Event] | None = None
         self._sync_requests: SimpleQueue[FsyncRequest | None] = SimpleQueue()
         self._synced = 0  # RocksDB sequence number that the last sync made durable
@@ -543,6 +544,8 @@ class Storage:
                 began = self._sync_began = time.monotonic()
                 if (delay := self._delay) is not None:
                     delay[1].wait(delay[0])
+                if self.sync_wait_s is not None:
+                    time.sleep(self.sync_wait_s())
                 self._sync_once()
                 self._call_in_loop(self._on_sync_done, time.monotonic() - began, *order)
         except Exception as error:  # rocksdict raises bare Exception

@@ -304,13 +304,17 @@ class BalanceRegion(Scheduler):
             for region in context.pick_regions(ids)
             if region.is_healthy
         ]
+        stuck = set[frozenset[int]]()  # placements that no target suits, which many regions may share
         for region in [*pending, *sound]:
-            is_worth_it = region.size > 1 or cluster_view.region_count < NEW_CLUSTER_REGIONS
-            if not is_worth_it or context.cluster_view.is_hot(region.id) or not is_replicated(region, cluster_view):
+            if (stores := frozenset(region.stores)) in stuck:
                 continue
-            for target in targets:
-                if target.id not in region.stores and context.chooser.preserves_isolation(region, source, target):
-                    return self.build_peer_move(context, region, source.id, target.id)
+            unused = (store for store in targets if store.id not in stores)
+            target = next((one for one in unused if context.chooser.preserves_isolation(region, source, one)), None)
+            is_worth_it = region.size > 1 or cluster_view.region_count < NEW_CLUSTER_REGIONS
+            if target is None:
+                stuck.add(stores)
+            elif is_worth_it and not cluster_view.is_hot(region.id) and is_replicated(region, cluster_view):
+                return self.build_peer_move(context, region, source.id, target.id)
         return None
 
 

@@ -83,6 +83,8 @@ KEYS = (
     ConfigKey("server.status-addr", None, _parse_optional_address),
     ConfigKey("server.advertise-status-addr", None, _parse_optional_address),
     ConfigKey("server.labels", None, _parse_labels),
+    ConfigKey("server.snap-io-max-bytes-per-sec", 100 << 20, flags.parse_size),
+    ConfigKey("emulator.nominal-region-size", 0, flags.parse_size),  # the only key that TiKV does not have
     ConfigKey(
         "pd.endpoints", None, lambda value: _parse_endpoints(",".join(value) if isinstance(value, list) else value)
     ),

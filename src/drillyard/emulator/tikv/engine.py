@@ -41,6 +41,7 @@ from drillyard.emulator.store.region import Region, raft_configuration
 from drillyard.emulator.store.settings import StoreSettings
 from drillyard.emulator.store.steps import PeerValidity, RegionStep
 from drillyard.emulator.store.store import RestoredReplica, Store, StoreMessage, StoreReady
+from drillyard.emulator.tikv.nominal_data import NominalData
 from drillyard.emulator.tikv.raft_logging import RegionElectionLog
 from drillyard.emulator.tikv.records import (
     BOOTSTRAP_REGION_KEY,
@@ -87,6 +88,7 @@ class Engine:
     ) -> None:
         self.identity = identity
         self.storage = storage
+        self.nominal = NominalData()
         self.on_reports_due: Callable[[set[int]], None] = lambda due: None
         self.on_split: Callable[[tuple[Region, ...], bool], None] = lambda regions, leads: None
         self.on_snapshot: Callable[[str, str, int], None] = lambda kind, status, size: None
@@ -303,6 +305,7 @@ class Engine:
         envelope = unpack_envelope(packed)
         if not isinstance(envelope, Envelope):
             raise RpcError(Status.INVALID_ARGUMENT, "a snapshot must be attached to a single-region message")
+        await self.nominal.receive_snapshot()
         region_id = envelope.region_id
         if region_id in self._installing or self.store.has_new_snapshot(region_id):
             raise RpcError(Status.ABORTED, f"a snapshot of region {region_id} is being installed")
@@ -443,6 +446,7 @@ class Engine:
         try:
             await self._transport.send_snapshot(peer.store_id, packed, stream_parts(envelope.region))
             ok = True
+            self.nominal.count_snapshot()
             self._snapshot_errors.pop(peer.id, None)
             self._log.info("snapshot sent", region_id=region_id, to_peer_id=peer.id)
         except RpcError as error:

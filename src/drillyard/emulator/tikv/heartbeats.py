@@ -241,7 +241,7 @@ class HeartbeatSender:
             term=report.term,
             bytes_written=report.written_bytes,
             keys_written=report.written_keys,
-            approximate_size=report.size,
+            approximate_size=max(report.size, self._engine.nominal.region_bytes),
             approximate_keys=report.keys,
         )
         request.MergeFromString(_encode_region_identity(self._pd.cluster_id, report.region, report.leader))

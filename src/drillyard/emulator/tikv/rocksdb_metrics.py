@@ -10,6 +10,7 @@ import re
 
 from drillyard.emulator.host.metrics import Counter, Gauge, MetricFamily, Registry
 from drillyard.emulator.host.storage import Storage
+from drillyard.emulator.tikv.nominal_data import NominalData
 from drillyard.emulator.tikv.throttling import FlowControl
 
 LEVELS = 7
@@ -59,9 +60,10 @@ _LINE = re.compile(r"^(\S+)(?: P50 : \S+ P95 : (\S+) P99 : (\S+) P100 : (\S+))? 
 
 
 class RocksDbMetrics:
-    def __init__(self, metrics: Registry, storage: Storage, flow: FlowControl) -> None:
+    def __init__(self, metrics: Registry, storage: Storage, flow: FlowControl, nominal: NominalData) -> None:
         self._storage = storage
         self._flow = flow
+        self._nominal = nominal
         self._counts: dict[str, Counter] = {}
         self._times: dict[str, tuple[Gauge, ...]] = {}
         families: dict[str, MetricFamily[Counter]] = {}
@@ -88,6 +90,8 @@ class RocksDbMetrics:
 
     def update(self) -> None:
         counted = {_LEVEL_0: self._flow.level0_files, _PENDING: self._flow.pending_bytes}
+        if self._nominal.region_bytes:
+            counted["rocksdb.block-cache-usage"] = self._nominal.cache_bytes
         for key, gauge in self._properties.items():
             gauge.set(max(self._storage.int_property(key), counted.get(key, 0)))
         self._level0_gauge.set(self._properties[_LEVEL_0].value)

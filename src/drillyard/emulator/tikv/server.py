@@ -51,6 +51,7 @@ from drillyard.emulator.tikv.forwarding import RequestForwarder
 from drillyard.emulator.tikv.gc_worker import GarbageCollector
 from drillyard.emulator.tikv.heartbeats import HeartbeatSender
 from drillyard.emulator.tikv.lock_waits import LockWaitManager
+from drillyard.emulator.tikv.nominal_data import NominalData
 from drillyard.emulator.tikv.online_config import OnlineConfig
 from drillyard.emulator.tikv.pd_client import PdClusterMismatch, PdLeaderClient, header_error
 from drillyard.emulator.tikv.pd_metrics import register_pd_metrics
@@ -220,7 +221,8 @@ class TikvServer:
             TxnMetrics(self._member.metrics),
         )
         quota, flow = WriteQuota(self._member.metrics), FlowControl(storage)
-        online = self._create_online_config(engine, heartbeats, waits, (quota, flow))
+        online = self._create_online_config(engine, heartbeats, waits, (quota, flow, engine.nominal))
+        storage.sync_wait_s = engine.nominal.sync_wait_s if engine.nominal.region_bytes else None
         concurrency = ConcurrencyManager(access, pd.latest_ts)
         followers = FollowerReads(engine, transport, access, concurrency)
         stack.callback(followers.close)
@@ -284,7 +286,7 @@ class TikvServer:
         engine: Engine,
         heartbeats: HeartbeatSender,
         waits: LockWaitManager,
-        limits: Sequence[WriteQuota | FlowControl],
+        limits: Sequence[WriteQuota | FlowControl | NominalData],
     ) -> OnlineConfig:
         """Create the `OnlineConfig`, with a callback that passes each change to the store's components."""
         for limit in limits:

@@ -174,7 +174,7 @@ class StatusServer:
         for kind, status in (("generate", "success"), ("generate", "fail"), ("apply", "success")):
             snapshots.labels(kind, status)
         engine.on_snapshot = count_snapshot
-        rocksdb = RocksDbMetrics(metrics, engine.storage, flow)
+        rocksdb = RocksDbMetrics(metrics, engine.storage, flow, engine.nominal)
         ThreadMetrics(metrics)
 
         def update() -> None:

@@ -131,6 +131,8 @@ class VirtualStorage(Storage):
 
     def _begin_sync(self, order: FsyncRequest) -> None:
         took_s = self._environment.random.uniform(*SYNC_S) + self._unsynced_bytes / BYTES_PER_S
+        if self.sync_wait_s is not None:
+            took_s += self.sync_wait_s()
         self._delayed, self._unsynced_bytes = None, 0
         self._host.call_later(took_s, self._end_sync, order)
 
