@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -16,6 +17,7 @@ if TYPE_CHECKING:
 MAX_LOG_LINES = 1000
 MAX_SERIES = 200
 MAX_HISTORY_SAMPLES, MAX_HISTORY_SERIES = 30, 40
+MAX_COMPARED_SAMPLES, MAX_COMPARED_SERIES = 6, 8
 METRICS_TIMEOUT_S = 2.5
 MAX_WINDOW_S = 30
 
@@ -192,3 +194,29 @@ async def metric_history(
     series = list(build_time_series(list(pages.values()), match).items())
     note = describe_cut(len(series), MAX_HISTORY_SERIES, "series")
     return with_note({"ago_s": list(pages), "series": dict(series[:MAX_HISTORY_SERIES])}, note)
+
+
+@action(changes=False)
+async def compare_metrics(
+    cluster: ClusterAccess,
+    match: Annotated[str, "substring of the metric name"],
+    last_s: Annotated[int | float, "seconds of history to show", MinValue(1)] = 180,
+) -> dict[str, Any]:
+    """Like `metric-history`, but for all members. If many series match, list the metrics' names."""
+    from drillyard.health.metric_scrapes import build_time_series
+    from drillyard.watch.metric_history import read
+
+    ages, found = list[int](), dict[str, dict[str, list[float | None]]]()
+    for member in (await cluster.refresh()).members:
+        pages = read(cluster, member.name, last_s, MAX_COMPARED_SAMPLES)
+        ages = ages or list(pages)
+        if pages.keys() != set(ages):  # the member joined later
+            pages = read(cluster, member.name, last_s, sys.maxsize)
+        aligned = [pages.get(age) or pages.get(age + 1) or pages.get(age - 1, "") for age in ages]
+        for series, values in build_time_series(aligned, match).items():
+            found.setdefault(series, {})[member.name] = values
+    names = sorted({series.removeprefix("mean of ").partition("{")[0] for series in found})
+    if len(found) > MAX_COMPARED_SERIES and len(names) > 1:
+        return {"names": names}
+    note = describe_cut(len(found), MAX_COMPARED_SERIES, "series")
+    return with_note({"ago_s": ages, "series": dict(list(found.items())[:MAX_COMPARED_SERIES])}, note)

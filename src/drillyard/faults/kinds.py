@@ -5,6 +5,7 @@ from __future__ import annotations
 from drillyard.faults import (
     clock,
     data,
+    growing_logs,
     hosts,
     jobs,
     leaders,
@@ -20,7 +21,19 @@ from drillyard.faults import (
 )
 from drillyard.faults.fault import FaultKind, FaultRefused
 
-_MEMBER_FAULT_MODULES = (processes, slow_start, hosts, memory, clock, links, low_space, slow_disk, data, pd_data)
+_MEMBER_FAULT_MODULES = (
+    processes,
+    slow_start,
+    hosts,
+    memory,
+    clock,
+    links,
+    low_space,
+    growing_logs,
+    slow_disk,
+    data,
+    pd_data,
+)
 _CLIENT_FAULT_MODULES = (leaders, locks, jobs, safe_points)
 KINDS: dict[str, FaultKind] = {
     kind.name: kind for family in (*_MEMBER_FAULT_MODULES, *_CLIENT_FAULT_MODULES) for kind in family.KINDS

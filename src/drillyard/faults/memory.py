@@ -24,7 +24,7 @@ async def _measure_memory(cluster: ClusterAccess, member: DeployedMember) -> tup
     """Return the store's block cache size and its remaining resident memory, in bytes."""
     page = (await cluster.ask(member, "GET", "/metrics", timeout_s=METRICS_TIMEOUT_S)).body.decode(errors="replace")
     cache, resident = (int(max(metric_values(page, name), default=0)) for name in (CACHE, RESIDENT))
-    return cache, resident - cache if resident else DEFAULT_RESIDENT_BYTES
+    return cache, resident - cache if resident > cache else DEFAULT_RESIDENT_BYTES
 
 
 async def _plan_undo(cluster: ClusterAccess, fault: Fault) -> Undo:
@@ -50,6 +50,9 @@ async def _enforce_limit(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bo
 
 async def _measure_effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
     member = cluster.member(fault.target)
+    if fault.options.get("latent"):
+        cache, _ = await _measure_memory(cluster, member)
+        return f"{member.name} uses {(undo['rest_bytes'] + cache) // MIB} of {undo['limit_bytes'] // MIB} MiB"
     is_killed = member.is_down and member.exit is not None and member.exit.is_oom
     return (
         f"{member.name} exceeded its {undo['limit_bytes'] // MIB} MiB memory limit and was killed" if is_killed else ""
@@ -74,7 +77,10 @@ KINDS = (
         hold=_enforce_limit,
         hold_every_s=2.0,
         unavailable=lambda cluster, fault: (fault.target,),
-        options=(FaultOption("left_mb", 2.0, "Memory available for the block cache, in MiB."),),
+        options=(
+            FaultOption("left_mb", 2.0, "Memory available for the block cache, in MiB."),
+            FaultOption("latent", False, "Do not wait for the first kill, which may come later or never."),
+        ),
         effect_within_s=90.0,
         needs=frozenset({Ability.HOST}),
     ),

@@ -94,6 +94,12 @@ class LoadPacer:
     operations: int
     timeout_s: float
     most_at_once: int = MAX_IN_FLIGHT
+    cycle_s: float = 0.0
+
+    def scheduled_s(self, number: int) -> float:
+        """Return when an operation is due. With `cycle_s`, the rate swings between 2/3 and twice its mean."""
+        even_s = number / self.rate
+        return even_s + (self.cycle_s and self.cycle_s / (2 * math.tau) * math.sin(math.tau * even_s / self.cycle_s))
 
     async def run(
         self, one: Callable[[], Awaitable[OperationResult]], tally: LoadStats, is_over: Callable[[], bool]
@@ -132,7 +138,7 @@ class LoadPacer:
 
         async with asyncio.TaskGroup() as group:
             while not is_over() and (not self.operations or number < self.operations):
-                intended = began + number / self.rate
+                intended = began + self.scheduled_s(number)
                 ahead = intended - tally.clock.monotonic()
                 if ahead > 0:
                     await asyncio.sleep(min(ahead, 0.1))

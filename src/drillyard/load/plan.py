@@ -50,6 +50,7 @@ class LoadPlan:
     fill: bool = True  # write all records first; if False, use the existing records
     properties: Mapping[str, str] = field(default_factory=dict)  # YCSB properties that override the workload's
     history: str | None = None  # path of the history file; defaults to a temporary file
+    cycle_s: float = 0.0  # if set, the rate rises and falls around `rate` with this period
 
     def __post_init__(self) -> None:
         """Convert strings with units, such as "5s" or "1KB", to numbers."""

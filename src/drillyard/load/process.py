@@ -235,7 +235,12 @@ class LoadRunner:
         ends_at = CLOCK.monotonic() + (self._properties.maxexecutiontime or float("inf"))
         core, at_once = self._properties, self._properties.fitting(MAX_BYTES_IN_FLIGHT, MAX_IN_FLIGHT)
         pace = LoadPacer(
-            core.target, core.threadcount, core.operationcount, parse_timeout(self._plan.timeout_s), at_once
+            core.target,
+            core.threadcount,
+            core.operationcount,
+            parse_timeout(self._plan.timeout_s),
+            at_once,
+            self._plan.cycle_s,
         )
         self._is_counting = True
         await pace.run(work.run_operation, self._stats, lambda: self._stop_requests > 0 or CLOCK.monotonic() >= ends_at)
