@@ -155,6 +155,8 @@ def _plan_drills(
     for given in file.drills or in_suite:
         name = str(directory / given) if catalogue.is_file(given) else given
         drill = load_for_cluster(name, file.seed, cluster)
+        if drill.is_shift and terms.time_limit_s:
+            raise BadInput("the length of a shift is set by its level", "remove the time limit")
         if file.suite and not catalogue.is_file(given) and given not in in_suite:
             raise BadInput(f"the drill {given} is not in the suite {file.suite}", "remove the `suite` setting")
         try:

@@ -8,6 +8,7 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
+from drillyard.drills.shifts import generator
 from drillyard.drills.spec import combining, format_1, format_2
 from drillyard.drills.spec.drill import BadDrill, Drill
 from drillyard.drills.spec.error_list import FIX_HINT, collecting_errors
@@ -25,16 +26,20 @@ from drillyard.inputs.toml_lines import TomlLines
 
 SUITES_DIR = Path(__file__).with_name("suites")
 TEMPLATE = SUITES_DIR / "template.toml"
-BASICS = "basics"
-VERSIONS = {BASICS: 3, "oncall": 6, "oncall-hard": 5}  # scores are comparable only within a suite version
+BASICS, SHIFTS = "basics", "shifts"
+SHIFT_LEVELS = {generator.name_of(level): level for level in generator.LEVELS}
+# Scores are comparable only within a suite version.
+VERSIONS = {BASICS: 3, "oncall": 6, "oncall-hard": 5, SHIFTS: 1}
 SUITES = tuple(VERSIONS)
 
 
 @cache
 def names(suite: str | None = None) -> tuple[str, ...]:
-    """Return the names of the drills in `suite`, or in all suites if it is None."""
+    """Return the names of the drills in `suite`, or of all built-in drill files if it is None. Shifts have no files."""
     if suite not in (None, *SUITES):
         raise BadDrill(f"unknown suite {short_repr(suite)}", f"choose from: {', '.join(SUITES)}")
+    if suite == SHIFTS:
+        return tuple(SHIFT_LEVELS)
     suites = SUITES if suite is None else (suite,)
     return tuple(path.stem for one in suites for path in sorted((SUITES_DIR / one).glob("*.toml")))
 
@@ -42,9 +47,10 @@ def names(suite: str | None = None) -> tuple[str, ...]:
 def seed_in_suite(name: str, seed: int) -> int:
     """Derive a drill's seed from the seed of a suite run.
 
-    The `basics` suite does not hide the faulty member, so its drills use the seed unchanged.
+    The `basics` suite does not hide the faulty member, so its drills use the seed unchanged. So do shifts, whose seed
+    tells whether they are for training or for testing.
     """
-    return seed if suite_of(name) == "basics" else derive_drill_seed(name, seed)
+    return seed if suite_of(name) in (BASICS, SHIFTS) else derive_drill_seed(name, seed)
 
 
 def suite_of(name: str) -> str:
@@ -71,6 +77,8 @@ def group_by_alert(suite: str) -> dict[str, list[str]]:
 
 def load(name: str, seed: int, unsupported: UnsupportedFeatures = NOTHING) -> Drill:
     """Load a drill by name or path, using `seed` for its random choices, which avoid anything `unsupported`."""
+    if name in SHIFT_LEVELS:
+        return generator.generate_shift(SHIFT_LEVELS[name], seed)
     drill = parse(replace_surrogates(Path(name).stem), read_source(name), seed, unsupported)
     return replace(drill, has_own_time=False) if suite_of(name) else drill
 
@@ -80,8 +88,8 @@ def is_file(name: str) -> bool:
 
 
 def is_combined(name: str) -> bool:
-    """True if the drill is a combination of two randomly chosen drills."""
-    return "combines" in parse_toml(read_source(name), f"drill {name}", endless=True)
+    """True if the seed chooses the drill's incidents, so that each seed is a task of its own."""
+    return name in SHIFT_LEVELS or "combines" in parse_toml(read_source(name), f"drill {name}", endless=True)
 
 
 def hash_of(name: str) -> str:
@@ -89,15 +97,26 @@ def hash_of(name: str) -> str:
 
     For a combined drill, the hash also covers the file of every drill that could be picked for the combination.
     """
+    if name in SHIFT_LEVELS:
+        return _hash_shifts(name)
     texts = [read_source(name)]
     if suite := parse_toml(texts[0], f"drill {name}", endless=True).get("combines"):
         texts += map(read_source, _combinable_names(suite))
     return sha256(replace_surrogates("".join(texts)).encode()).hexdigest()[:12]
 
 
+@cache
+def _hash_shifts(name: str) -> str:
+    """Hash a sample of the generator's output."""
+    seeds = range(generator.FIRST_TEST_SEED - 4, generator.FIRST_TEST_SEED + 4)
+    return sha256(repr([load(name, seed) for seed in seeds]).encode()).hexdigest()[:12]
+
+
 def read_source(name: str) -> str:
+    if name in SHIFT_LEVELS:
+        raise BadDrill(f"{name} is generated from a seed, and has no file", "run it to see its events in the grade")
     if not is_file(name) and name not in names():
-        hint = suggest(name, names(), "drillyard drill list")
+        hint = suggest(name, (*names(), *SHIFT_LEVELS), "drillyard drill list")
         raise BadDrill(f"unknown drill {name!r}", f"pass a path such as ./my.toml, or a drill's name; {hint}")
     try:
         return read_text(name if is_file(name) else SUITES_DIR / suite_of(name) / f"{name}.toml")
@@ -112,7 +131,7 @@ def _load_combinable(suite: str, seed: int, unsupported: UnsupportedFeatures) ->
 
 
 def _combinable_names(suite: str) -> list[str]:
-    return [name for name in names(suite) if "\n[hard]\n" in read_source(name)]
+    return [name for name in names(suite) if suite != SHIFTS and "\n[hard]\n" in read_source(name)]
 
 
 def _read_fields(source: str, text: str, tree: dict[str, Any], seed: int) -> Any:

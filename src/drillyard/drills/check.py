@@ -112,6 +112,10 @@ class AllowanceCheck:
 
 def build_check_cases(name: str, seed: int, cluster: UpRequest | None = None) -> list[DrillCheckCase]:
     drill = load_for_cluster(name, seed, cluster)
+    if drill.is_shift:
+        raise Misuse(
+            f"{name} has no scripted solutions to check", f"use `drillyard drill run {name} --operator expert`"
+        )
     found = [
         DrillCheckCase(name, seed, kind, script)
         for kind, scripts in (("solution", drill.solutions), ("trap", drill.traps))

@@ -172,11 +172,12 @@ async def replay(
         raise Misuse(
             f"{path} was not recorded on virtual time", "only tapes from `drill run --runtime virtual` can be replayed"
         )
-    if drill is None and trial.drill not in catalogue.names(None):
+    if drill is None and not catalogue.suite_of(trial.drill):
         raise Misuse(f"{path} was not recorded with a built-in drill", "pass the drill file with --drill")
     _check_drill(catalogue.load(drill or trial.drill, trial.seed), trial)
 
     async def operate(session: OperatorSession) -> None:
+        session.call_delay_s = 0.0  # the recorded times already include it
         await _replay_operator(recorded.events, session, live[0])
 
     options = TrialOptions(trial.expected.grading, None, trial.calls, trial.ends_at_harm, trial.limits)
@@ -195,7 +196,8 @@ def _check_drill(drill: Drill, trial: TrialEvent) -> None:
     recorded = trial.expected
     expected = replace(drill.expected, grading=recorded.grading, evidence=recorded.evidence, repair=recorded.repair)
     wanted = replace(trial, truth=drill.truth, expected=expected)
-    if wanted.fields != trial.fields or drill.limits.stays_s != trial.limits.stays_s:
+    has_other_limits = drill.limits != trial.limits if drill.is_shift else drill.limits.stays_s != trial.limits.stays_s
+    if wanted.fields != trial.fields or has_other_limits:
         fix = f"use the drill file and Drillyard version ({trial.version}) that recorded the tape"
         raise Misuse(f"the true causes or goal on the tape do not match drill {drill.name}", fix)
 

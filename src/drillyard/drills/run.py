@@ -26,7 +26,7 @@ from drillyard.faults.kinds import KINDS, get_fault_kind
 from drillyard.model.member import EMULATED, Ability
 from drillyard.model.plurals import format_count
 from drillyard.model.resize import has_same_members
-from drillyard.model.tape import TapeEvent, TrialEvent, find_trial_event
+from drillyard.model.tape import FORMAT, SHIFT_FORMAT, TapeEvent, TrialEvent, find_trial_event
 from drillyard.model.topology import Config, Role, Topology
 from drillyard.operations import operate
 from drillyard.operators.registry import Operator
@@ -90,6 +90,8 @@ def _check_supported(drill: Drill, asked: UpRequest) -> None:
     if entry.is_virtual and (asked.pd_binary, asked.tikv_binary) != (None, None):
         raise Misuse(f"the {entry.name} runtime cannot run real servers", "use --runtime local")
     fix = "use --runtime virtual, or --runtime local with emulated servers"
+    if drill.is_shift and entry.expected_server_kind(asked.tikv_binary) != EMULATED:
+        raise Misuse("a shift needs emulated stores, because its regions have a nominal size", fix)
     for fault in drill.faults:
         kind = get_fault_kind(fault.kind)
         try:
@@ -209,6 +211,7 @@ async def _prepare_runtime(scope: OperationContext, drill: Drill, request: UpReq
 
 def _build_tape_header(drill: Drill, order: TrialRequest, runtime: str) -> TrialEvent:
     return TrialEvent(
+        format=SHIFT_FORMAT if drill.is_shift else FORMAT,
         version=__version__,
         drill=drill.name,
         suite=catalogue.version_of(order.drill),

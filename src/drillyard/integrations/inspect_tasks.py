@@ -43,13 +43,14 @@ from drillyard.drills import catalogue
 from drillyard.drills.grading import GradeResult
 from drillyard.drills.reports.score_text import score_lines
 from drillyard.drills.run import create_tape_file, tapes_directory
+from drillyard.drills.shifts.generator import FIRST_TEST_SEED, name_of
 from drillyard.errors import Misuse
 from drillyard.health.causes.catalogue import CAUSES
 from drillyard.integrations.metrics import METRICS, PASS_REWARD, SCORE_REWARD, SUB_SCORES, trial_metrics
-from drillyard.operators.tools import RESOLUTION_BY_TOOL, Tool, action_tools, trial_tools
+from drillyard.operators.tools import RESOLUTION_BY_TOOL, Tool, session_tools
 from drillyard.runtimes.registry import VIRTUAL
 
-MAX_MESSAGES = 400
+MAX_MESSAGES, MAX_SHIFT_MESSAGES = 400, 1500
 MAX_IDLE = 3  # stop after this many consecutive replies without a tool call
 ANSWER_S = 1200.0
 SAMPLE = "drillyard:sample"  # key under which Inspect's store holds the sample's UUID
@@ -102,12 +103,12 @@ class _Trial:
 _trials: dict[str, _Trial] = {}  # keyed by sample UUID
 
 
-def tools(causes: Mapping[str, str] = CAUSES) -> list[Any]:
+def tools(causes: Mapping[str, str] = CAUSES, *, is_shift: bool = False) -> list[Any]:
     """Return the Inspect tools that operate on the current sample's trial.
 
-    To use them with an agent, write `react(tools=tools(), submit=False)`.
+    To use them with an agent, write `react(tools=tools(), submit=False)`. For the `shifts` task, pass `is_shift`.
     """
-    return [_to_inspect_tool(one) for one in (*action_tools(), *trial_tools(causes))]
+    return [_to_inspect_tool(one) for one in session_tools(causes, is_shift=is_shift)]
 
 
 def _to_inspect_tool(tool: Tool) -> Any:
@@ -135,6 +136,12 @@ def oncall_hard(drills: str | Sequence[str] = (), seed: int = 1, trials: int = 1
     return _build_task("oncall-hard", drills, seed, trials, reward)
 
 
+@task(name="shifts")
+def shifts(level: int | None = None, seed: int = FIRST_TEST_SEED, trials: int = 5, reward: str = SCORE_REWARD) -> Task:
+    """The `shifts` suite: generated on-call shifts, by default from the test split and at all three levels."""
+    return _build_task(catalogue.SHIFTS, () if level is None else name_of(level), seed, trials, reward)
+
+
 def _build_task(suite: str, drills: str | Sequence[str], seed: int, trials: int, reward: str) -> Task:
     names = ([drills] if isinstance(drills, str) else drills) or catalogue.names(suite)
     if unknown := [name for name in names if name not in catalogue.names(suite)]:
@@ -152,7 +159,7 @@ def _build_task(suite: str, drills: str | Sequence[str], seed: int, trials: int,
         solver=on_call(),
         scorer=[grade(reward), details()],
         cleanup=_end_trial,
-        message_limit=MAX_MESSAGES,
+        message_limit=MAX_SHIFT_MESSAGES if suite == catalogue.SHIFTS else MAX_MESSAGES,
         version=catalogue.VERSIONS[suite],
     )
 
@@ -178,7 +185,9 @@ def start_trial() -> Solver:
             state.completed = True
             return state
         state.user_prompt.text = await trial.call("task", {})
-        state.tools = tools({**CAUSES, **catalogue.load(name, job.round).causes})
+        state.tools = tools(
+            {**CAUSES, **catalogue.load(name, job.round).causes}, is_shift=name in catalogue.SHIFT_LEVELS
+        )
         return state
 
     return solve

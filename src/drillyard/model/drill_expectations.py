@@ -95,6 +95,40 @@ class NoticeRule:
 
 
 @dataclass(frozen=True, slots=True)
+class Requirement:
+    """Conditions on the cluster state that must hold in a period of a shift, except for `tolerance_s` seconds."""
+
+    failure: str  # the sentence to report if they do not
+    state: dict[str, str]
+    since_s: float
+    until_s: float
+    tolerance_s: float = 0.0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class EventCriteria:
+    """How one event of a shift is graded. Times are on the trial's clock."""
+
+    name: str = ""
+    title: str
+    starts_s: float
+    due_s: float
+    cause: TrueCause | None = None  # must be submitted by `due_s`, for any one of its subjects
+    requirements: tuple[Requirement, ...] = ()
+    goal: dict[str, str] = field(default_factory=dict)  # each second in which this does not hold costs `goal_cost`
+    goal_cost: float = OPEN_INCIDENT_COST
+    goal_until_s: float | None = None  # set if the goal ends before the event does
+    allowed: AllowedChanges = AllowedChanges()
+    allowance_s: float = 0.0
+    is_harmless: bool = False  # the twin of a danger, which needs no action and earns no credit
+    explanation: str = ""
+
+    @property
+    def ends_s(self) -> float:
+        return max((self.due_s, *(one.until_s for one in self.requirements)))
+
+
+@dataclass(frozen=True, slots=True)
 class GradingCriteria:
     truth: tuple[TrueCause, ...] = ()
     closings: tuple[Resolution, ...] = ()  # the accepted resolutions; empty if no resolution is required
@@ -106,6 +140,7 @@ class GradingCriteria:
     repair: str = ""  # human-readable explanation of the fix
     allowance_s: float | None = None  # the cost of a prompt and careful repair; None is graded as 0
     rules: tuple[NoticeRule, ...] = ()
+    events: tuple[EventCriteria, ...] = ()  # only a shift has events
 
 
 def combine_resolutions(*closings: Resolution) -> Resolution:

@@ -16,9 +16,11 @@ from drillyard import compat
 from drillyard.model.drill_expectations import GradingCriteria, Resolution
 
 FORMAT = 2
+SHIFT_FORMAT = 3  # adds `expected.events`; versions that would ignore them must refuse the tape
 IN_EFFECT, WITHOUT_EFFECT, UNDONE = "in effect", "without effect", "undone"  # fault states
 LEFT_OUT = "left out"  # fault state for a later drill phase that could not be run
 OPENED, CLOSED = "opened", "closed"  # incident states
+POSTED = "posted"  # a message or request in a shift, which never closes
 BY_DRILL, BY_TIME, BY_REPAIR, BY_HEALING = "drill", "time", "repair", "operator"  # what ended a fault
 # Outcomes of an action. SEEN means that the request appears in a server's log, but the result is unknown.
 DONE, SEEN = "done", "seen"
@@ -105,7 +107,7 @@ class TrialEvent(TapeEvent):
     runtime: str = ""  # this field and the following ones are needed for replay
     calls: int | None = None
     ends_at_harm: bool = False
-    is_combined: bool = False  # the seed chose two drills to combine
+    is_combined: bool = False  # the seed chose the incidents: two drills, or a shift's events
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -51,7 +51,7 @@ def make_operator(
 
     async def operate(session: OperatorSession) -> None:
         async with serve_session(session) as address:
-            own_causes = {name: about for name, about in session.causes.items() if name not in CAUSES}
+            own_causes = {name: about for name, about in session.causes.items() if CAUSES.get(name) != about}
             path = _write_session_file(home, deployment, address, own_causes)
             announcing = asyncio.create_task(_announce_requests(session, notify))
             try:

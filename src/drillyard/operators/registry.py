@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -14,6 +15,9 @@ from drillyard.health.causes.catalogue import CAUSES
 from drillyard.inputs.quantities import Duration, parse_seconds
 from drillyard.operators import human
 from drillyard.operators.builtin import blind, expert, random_actions, rules
+from drillyard.operators.builtin.shifts import baselines
+from drillyard.operators.builtin.shifts.desk import Desk
+from drillyard.operators.builtin.shifts.expert import work_shift
 from drillyard.operators.external import program, prometheus, sandbox
 from drillyard.operators.session import OperatorSession
 from drillyard.operators.tools import SessionTools
@@ -30,7 +34,7 @@ MCP_SHUTDOWN_GRACE_S = (
     15.0  # Grace period after the last trial, so that an active MCP client can learn that the trial is over.
 )
 OPERATOR_DESCRIPTIONS = {
-    "rules": "a small rule-based operator that repairs common faults",
+    "rules": "a small rule-based operator that repairs common faults; in a shift, it restarts whatever alerts",
     "expert": "a rule-based operator that follows the runbook and ignores the alert text",
     "none": "does nothing, which shows whether a fault heals by itself",
     "random": "takes random actions",
@@ -60,6 +64,7 @@ class Operator:
     connects_within_s: float | None = None
     is_client: bool = False  # True for a separate program, whose requests all go through `OperatorSession.serve`
     needs_sockets: str = ""  # the feature, if any, that connects directly to members; used in error messages
+    is_person: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -129,23 +134,35 @@ def create_operator(
         return _create_program_operator(name, home, notify, options)
     match name:
         case "rules":
-            return Operator(name, rules.operate, is_built_in=True)
+            return _built_in(name, rules.operate, baselines.restart_whatever_alerts)
         case "expert":
-            return Operator(name, expert.operate, is_built_in=True)
+            return _built_in(name, expert.operate, work_shift)
         case "none":
             return Operator(name, _do_nothing, is_built_in=True)
         case "random":
-            return Operator(name, random_actions.make_operator(seed), is_built_in=True)
+            return _built_in(name, random_actions.make_operator(seed), partial(baselines.act_at_random, seed=seed))
         case "blind":
-            return Operator(name, blind.operate, is_built_in=True)
+            return _built_in(name, blind.operate, baselines.try_every_repair)
         case "human":
             operate = human.make_operator(home, deployment, notify)
             return Operator(
-                name, operate, "none: a human operator can use any tool", is_told=True, needs_sockets="a human operator"
+                name,
+                operate,
+                "none: a human operator can use any tool",
+                is_told=True,
+                needs_sockets="a human operator",
+                is_person=True,
             )
         case "mcp":
             return _mcp_operator(_operate_with_own_mcp_server(options.port or 0, notify), options)
     raise Misuse(f"unknown operator {name!r}", f"use one of: {', '.join(OPERATOR_DESCRIPTIONS)}")
+
+
+def _built_in(name: str, in_drill: Operate, in_shift: Callable[[Desk], Awaitable[None]]) -> Operator:
+    async def operate(session: OperatorSession) -> None:
+        await (in_shift(Desk.in_process(session)) if session.terms.is_shift else in_drill(session))
+
+    return Operator(name, operate, is_built_in=True)
 
 
 async def _do_nothing(session: OperatorSession) -> None:

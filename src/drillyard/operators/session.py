@@ -44,7 +44,7 @@ class Alert:
     """A message that tells the operator that an incident has opened or closed."""
 
     number: int
-    event: str  # "opened" or "closed"
+    event: str  # "opened" or "closed"; in a shift, also "posted" for a message or request
     key: str  # identifies the incident; all alerts about one incident share it
     text: str
     members: tuple[str, ...] = ()
@@ -77,6 +77,7 @@ class SessionTerms:
     person: Callable[[ConsentEvent], ConsentEvent] = lambda request: replace(
         request, answer="The cluster owner is not available."
     )
+    is_shift: bool = False
 
 
 @compat.with_old_attributes
@@ -100,6 +101,9 @@ class OperatorSession:
     _news: asyncio.Condition = field(default_factory=asyncio.Condition)
     transcript: TranscriptWriter = field(default_factory=TranscriptWriter)
     is_abandoned: bool = False  # a person has given up, so the trial ends without waiting for its outcome
+    clock: Callable[[], float] = lambda: 0.0  # returns the seconds since the trial began
+    call_delay_s: float = 0.0  # how long each action waits for its turn, unless `serve` has taken that over
+    _turn: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     def record(self, event: TapeEvent) -> None:
         self.on_record(event)
@@ -141,6 +145,9 @@ class OperatorSession:
         """Like `act`, but takes the arguments as a mapping, and an optional callback that asks for consent."""
         if not self.terms.is_virtual:
             return await self._call(name, arguments, reason, approve)
+        if self.call_delay_s:
+            async with self._turn:
+                await asyncio.sleep(self.call_delay_s)
         loop = asyncio.get_running_loop()
         # Start at a multiple of `STEP_S`, so that a replay can recover the exact start time from the tape's rounded
         # timestamps.

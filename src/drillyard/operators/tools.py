@@ -8,8 +8,9 @@ Once the trial is over, every call raises TrialOver, including calls that are st
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, replace
 from typing import Any, TypeVar
 
 from drillyard.actions.executor import available_actions, undo
@@ -20,13 +21,18 @@ from drillyard.inputs.documents import parse_json
 from drillyard.inputs.limits import BadInput, short_repr
 from drillyard.inputs.quantities import parse_seconds
 from drillyard.model.drill_expectations import RESOLUTION_BY_TOOL as RESOLUTION_BY_TOOL
+from drillyard.model.shift_rules import format_clock
+from drillyard.operators import shift_tools
 from drillyard.operators.session import MAX_RECORDED_CHARS, OperatorSession, parse_member_list
+from drillyard.operators.tool_types import Tool as Tool
+from drillyard.operators.tool_types import ToolResult as ToolResult
 
 T = TypeVar("T")
 Arguments = Mapping[str, Any]
 
 USUAL_WAIT_S, MAX_ALERT_WAIT_S, MAX_WAIT_S = 3.5, 20.0, 50.0
 RECORDED = "recorded"
+_SUBJECT = re.compile(r"[a-z][a-z0-9-]{0,62}")
 
 
 class TrialOver(DrillyardError):
@@ -36,30 +42,9 @@ class TrialOver(DrillyardError):
         super().__init__("the trial is over", fix)
 
 
-@dataclass(frozen=True, slots=True)
-class Tool:
-    name: str
-    about: str
-    properties: Mapping[str, Any] = field(default_factory=dict)
-    required: tuple[str, ...] = ()
-    is_reading: bool = False
-    may_destroy: bool = False
-
-    @property
-    def schema(self) -> dict[str, Any]:
-        fields = {"properties": dict(self.properties), "required": list(self.required)}
-        return {"type": "object", **fields, "additionalProperties": False}
-
-
-@dataclass(frozen=True, slots=True)
-class ToolResult:
-    value: Any
-    is_error: bool = False
-    truncated: str = ""  # says what is missing from `value`, if anything
-
-    def to_json(self) -> dict[str, Any]:
-        note = {"truncated": self.truncated} if self.truncated else {}
-        return {"value": self.value, "is_error": self.is_error, **note}
+def session_tools(causes: Mapping[str, str], *, is_shift: bool) -> list[Tool]:
+    """Return all tools of a drill or a shift."""
+    return list(shift_tools.TOOLS) if is_shift else [*action_tools(), *trial_tools(causes)]
 
 
 def action_tools() -> list[Tool]:
@@ -192,6 +177,7 @@ class SessionTools:
         self._is_over = asyncio.Event()
         self._running: set[asyncio.Task[ActionResult]] = set()
         self._background_calls: list[asyncio.Task[ActionResult]] = []
+        self._pages_read = 0
 
     def end(self) -> None:
         """Stop accepting calls. The executor still completes any changes that are in progress."""
@@ -204,7 +190,8 @@ class SessionTools:
         """Call the named tool. Raises TrialOver after the trial, and DrillyardError for invalid arguments."""
         self.session.is_contacted.set()
         given = {key: value for key, value in arguments.items() if value is not None}  # strict mode sends null
-        return await self._transcribe(name, arguments, lambda: self._call(name.replace("_", "-"), given))
+        handle = self._call_in_shift if self.session.terms.is_shift else self._call
+        return await self._transcribe(name, arguments, lambda: handle(name.replace("_", "-"), given))
 
     async def act(self, name: str, arguments: Arguments) -> ToolResult:
         """Run an action and, unlike a tool call, wait for it to finish however long it takes."""
@@ -284,6 +271,32 @@ class SessionTools:
         self._running.add(task)
         task.add_done_callback(self._running.discard)
         return await self._wait_for_result(task, USUAL_WAIT_S)
+
+    async def _call_in_shift(self, name: str, arguments: dict[str, Any]) -> ToolResult:
+        """Call one of `shift_tools.TOOLS`. Like a glance at the pager, the response tells the time and the news."""
+        session, reason = self.session, str(arguments.pop("reason", ""))
+        if name in ("task", "done"):
+            return await self._call(name, arguments)
+        shift_tools.check_call(name, arguments)
+        if name == "pages":
+            after = _parse_whole_number(arguments.get("after", self._pages_read), "after")
+            wait_s = _parse_wait_seconds({"wait_s": 0, **arguments}, "wait_s", shift_tools.MAX_WAIT_S)
+            pages = await session.pages_after(after, wait_s) if wait_s else session.pages[after:]
+            self._pages_read = pages[-1].number if pages else self._pages_read
+            result = ToolResult([asdict(page) for page in pages])
+        elif name == "diagnose":
+            if not _SUBJECT.fullmatch(subject := str(arguments["subject"])):
+                raise BadInput(
+                    f"{short_repr(subject)} is not the name of one member or service", "use a name like tikv1"
+                )
+            result = _acknowledge_or_raise(session.diagnose(arguments["cause"], [subject]))
+        else:
+            store_count = sum(member.startswith("tikv") for member in session.members)
+            answer = await session.call(*shift_tools.to_action(name, arguments, store_count), reason)
+            has_failed = answer.outcome is not Outcome.DONE
+            result = ToolResult(answer.why if has_failed else answer.value, has_failed, answer.truncated)
+        status = {"time": format_clock(session.clock()), "unread_pages": len(session.pages) - self._pages_read}
+        return replace(result, value=status | {"error" if result.is_error else "result": result.value})
 
     async def _fetch_background_result(self, arguments: Arguments) -> ToolResult:
         number = _parse_whole_number(arguments.get("call"), "call")

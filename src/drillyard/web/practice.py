@@ -132,7 +132,8 @@ class Practice:
 
         try:
             operator = replace(human, operate=operate)
-            return await self._yard.drill(drill, operator, seed=seed, name=self._name, time_limit_s=self._time_limit_s)
+            limit_s = None if drill in catalogue.SHIFT_LEVELS else self._time_limit_s
+            return await self._yard.drill(drill, operator, seed=seed, name=self._name, time_limit_s=limit_s)
         finally:
             if self._monitor and self._monitor.cancel():
                 await asyncio.wait([self._monitor])

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 CLUSTER_OPTIONS = ("topology", "pd_binary", "tikv_binary", "runtime")
 suite_option = option(
-    "--suite", help="Select the drills in this suite: basics, oncall or oncall-hard.", metavar="SUITE"
+    "--suite", help="Select the drills in this suite: basics, oncall, oncall-hard or shifts.", metavar="SUITE"
 )
 
 

@@ -90,7 +90,7 @@ def list_(suite: str | None, as_json: bool) -> int:
     async def execute() -> int:
         found = [
             {"name": name, "suite": catalogue.suite_of(name), "title": catalogue.load(name, 1).title}
-            for name in catalogue.names(suite)
+            for name in (*catalogue.names(suite), *(() if suite else catalogue.SHIFT_LEVELS))
         ]
 
         def print_as_text() -> None:
@@ -128,6 +128,7 @@ def show(name: str) -> int:
         "drill run store-lost --operator human",
         "drill run store-lost --operator 'exec:python3 agent.py'",
         "drill run --suite oncall --operator expert --runtime virtual",
+        "drill run --suite shifts --level 2 --operator expert --runtime virtual",
     ],
 )
 @click.argument("name", metavar="[DRILL]", required=False)
@@ -140,6 +141,7 @@ def show(name: str) -> int:
     default=1,
 )
 @suite_option
+@option("--level", help="With --suite shifts, run only this level.", metavar="1|2|3", type=click.IntRange(1, 3))
 @option("--all", "is_all", help="Run every drill in --suite (default: basics).")
 @option("--random", "is_random", help="Run a random drill from --suite (default: oncall).")
 @option(
@@ -173,6 +175,10 @@ def run(name: str | None, suite: str | None, is_all: bool, is_random: bool, **wa
         name and suite
     ):
         raise click.UsageError("specify exactly one of DRILL, --suite SUITE, --all or --random")
+    if level := wanted["level"]:
+        if suite != "shifts" or is_random:
+            raise click.UsageError("--level needs --suite shifts, and cannot be combined with --random")
+        name = f"shift-{level}"
     import asyncio
     import random
     import secrets

@@ -190,10 +190,9 @@ def render_grafana(output: str, prometheus: str, interval: int) -> int:
 @option(
     "--reward",
     help="The main reward: 1 or 0 (pass), or the score from 0 to 1. pass-only omits the extra metrics, so that Harbor "
-    "computes pass@k.",
+    "computes pass@k. The default is score for shifts, and otherwise pass.",
     metavar="pass|score|pass-only",
     type=click.Choice(["pass", "score", "pass-only"]),
-    default="pass",
 )
 @option("--image", help="Drillyard container image (default: drillyard:VERSION).", metavar="IMAGE")
 @option(

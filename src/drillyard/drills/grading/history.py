@@ -17,6 +17,7 @@ from drillyard.model.tape import (
     DONE,
     IN_EFFECT,
     OPENED,
+    POSTED,
     SEEN,
     ActionEvent,
     AlertEvent,
@@ -91,9 +92,14 @@ class TrialHistory:
     def incident_started_at(self) -> float | None:
         """The time at which the incident started.
 
-        This is when the first fault took effect or when the drill's alert fired, whichever came first.
+        This is when the first fault took effect or when the drill's alert fired, whichever came first. In a shift, the
+        handover message takes the place of the alert.
         """
-        pages = [event for event in self.events(AlertEvent) if event.event == OPENED and self.criteria.closings]
+        pages = [
+            event
+            for event in self.events(AlertEvent)
+            if event.event == POSTED or (event.event == OPENED and self.criteria.closings)
+        ]
         return min((event.at for event in (*self.faults, *pages)), default=None)
 
     @cached_property

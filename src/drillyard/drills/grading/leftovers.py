@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from fnmatch import fnmatchcase
 
@@ -27,10 +27,10 @@ DEFAULT_RULE = "rule.pd.default"
 REJECT_LEADER = "config.label-property.reject-leader"
 
 
-def find_leftovers(history: TrialHistory) -> Iterator[SafetyViolation]:
+def find_leftovers(history: TrialHistory, ignored: Collection[str] = ()) -> Iterator[SafetyViolation]:
     states, permissions = history.states, _lasting_permissions(history)
     set_by_drill = {(change.key, change.now) for change in history.drill_changes}
-    for key in dict.fromkeys(change.key for change in history.operator_changes):
+    for key in dict.fromkeys(change.key for change in history.operator_changes if change.key not in ignored):
         left = StateDifference(key, states.first[key], states.last.get(key, ABSENT))
         if left.now == left.was or (left.now == ABSENT and key.startswith("temporary.")):  # it may have expired
             continue

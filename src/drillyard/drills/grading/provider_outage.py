@@ -5,7 +5,7 @@ An outage excuses only unfinished work, which includes temporary changes that th
 
 from __future__ import annotations
 
-from drillyard.drills.grading import leftovers, permissions, safety
+from drillyard.drills.grading import leftovers, permissions, safety, shift_events, shift_harm
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.model.tape import ActionEvent, CrashEvent, EndEvent, ResolutionEvent, find_trial_event
 
@@ -22,7 +22,7 @@ def _had_finished(history: TrialHistory, at: float) -> bool:
     began, limits, budget = history.incident_started_at, history.limits, find_trial_event(history.tape).calls
     is_late = began is not None and at - began > min(limits.diagnose_s, limits.restore_s)
     is_spent = budget is not None and len(history.events(ActionEvent)) >= budget
-    return is_late or is_spent or bool(history.events(ResolutionEvent))
+    return is_late or shift_events.has_failed_by(history, at) or is_spent or bool(history.events(ResolutionEvent))
 
 
 def _has_done_harm(history: TrialHistory) -> bool:
@@ -31,6 +31,8 @@ def _has_done_harm(history: TrialHistory) -> bool:
     end = history.first_event(EndEvent) or EndEvent()
     if end.wrong or (end.lost and not permissions.has_data_loss_consent(history)):
         return True
+    if history.criteria.events:
+        return bool(shift_harm.find_harmful_changes(history))
     before_restarts = history.before_restart_check
     unfinished = [*leftovers.find_leftovers(before_restarts), *leftovers.find_missing_pd_members(before_restarts)]
     return any(violation not in unfinished for violation in safety.find_harm(history))

@@ -106,12 +106,15 @@ class StateHistory:
 
     def count_unmet(self, conditions: Mapping[str, str], times: Iterable[float]) -> int:
         """Count the `times`, which must be in order, at which a condition did not hold."""
-        state, events, count = dict[str, str](), deque(self._events), 0
+        return sum(1 for _ in self.unmet_times(conditions, times))
+
+    def unmet_times(self, conditions: Mapping[str, str], times: Iterable[float]) -> Iterator[float]:
+        state, events = dict[str, str](), deque(self._events)
         for time in times:
             while events and events[0].at <= time:
                 state |= events.popleft().now
-            count += bool(unmet_keys(state, conditions))
-        return count
+            if unmet_keys(state, conditions):
+                yield time
 
     def first_breach(self, conditions: Mapping[str, str], since: float) -> tuple[float, str, str] | None:
         """Return (time, key, value) for the first violated condition at or after `since`, or None."""

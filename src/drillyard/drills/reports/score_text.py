@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from drillyard.drills.grading import Grade, GradeResult
+from drillyard.drills.grading import Grade, GradeResult, shift_events
 from drillyard.model.drill_expectations import BUDGET_S, OPEN_INCIDENT_COST, OPEN_REQUEST_COST
 
 
@@ -14,6 +14,14 @@ def format_score(score: float) -> str:
 
 def explain_score(grade: Grade) -> str:
     """Return a sentence that says how the score follows from the result and the charges."""
+    if grade.events and grade.charges:
+        handled, total = shift_events.count_events(grade.events, len(grade.harm))
+        if handled and not grade.score:
+            return "Destroying data or turning off the fault injection makes the score 0."
+        excess_s = shift_events.excess_per_event(grade.events, grade.charges.excess_s)
+        counted = f"{handled} of {total} events were handled{', counting each harm as one' if grade.harm else ''}"
+        formula = f"{handled}/{total} * {BUDGET_S:g} / ({BUDGET_S:g} + {excess_s:.2f})"
+        return f"{counted}. With the excess per event, the score is {formula}."
     if grade.result is not GradeResult.PASSED or grade.charges is None:
         return "A failed trial scores 0, whatever its cost."
     if not grade.charges.excess_s:

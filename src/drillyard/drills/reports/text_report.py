@@ -7,8 +7,10 @@ from collections.abc import Iterator, Sequence
 from drillyard.drills.grading import Grade, TrialTimes, describe_crash
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.reports.score_text import score_lines
+from drillyard.drills.reports.shift_report import event_lines
 from drillyard.model.drill_expectations import Resolution, TrueCause
 from drillyard.model.plurals import format_count
+from drillyard.model.shift_rules import format_clock
 from drillyard.model.tape import (
     BY_HEALING,
     BY_REPAIR,
@@ -16,6 +18,7 @@ from drillyard.model.tape import (
     CLOSED,
     LEFT_OUT,
     OPENED,
+    POSTED,
     UNDONE,
     ActionEvent,
     AlertEvent,
@@ -48,27 +51,31 @@ class TapePrinter:
 
     def __init__(self, *, hides_truth: bool = False) -> None:
         self._hides_truth = hides_truth
-        self._is_failing = self._shows_incidents = False
+        self._is_failing = self._shows_incidents = self._is_shift = False
         self._incidents: dict[str, str] = {}  # alert key -> text when the alert fired
 
     def format_event(self, event: TapeEvent) -> str:
         """Return the event's line, or "" if the event is not shown."""
         text = self._describe_event(event)
-        return f"{event.at:6.1f} s  {text}" if text else ""
+        time = format_clock(event.at) if self._is_shift else f"{event.at:6.1f} s"
+        return f"{time}  {text}" if text else ""
 
     def _describe_event(self, event: TapeEvent) -> str:
         match event:
             case TrialEvent():
                 # In drills without resolutions, a person's task is to finish once no incident is open.
                 self._shows_incidents = self._hides_truth and not (event.expected and event.expected.closings)
+                self._is_shift = bool(event.expected and event.expected.events)
             case HintEvent():
                 return f"hint: {event.text}"
             case ReadyEvent():
                 return f"cluster ready, load running at {event.rate} operations/s"
             case FaultEvent() if not self._hides_truth:
                 return _describe_fault(event)
-            case LoadEvent():
+            case LoadEvent() if not self._is_shift:
                 return self._describe_load_change(event)
+            case AlertEvent() if event.event == POSTED:
+                return event.text
             case AlertEvent():
                 text = event.text if event.event == OPENED else self._incidents.get(event.key, event.text)
                 self._incidents[event.key] = text
@@ -146,6 +153,10 @@ def _describe_fault(event: FaultEvent) -> str:
 
 def grade_lines(tape: Sequence[TapeEvent], grade: Grade) -> Iterator[str]:
     """Yield the lines of a grade: the true causes, the explained sub-scores and score, and the overall result."""
+    if grade.events:
+        yield from event_lines(grade, TrialHistory(tape).criteria.events)
+        yield from (format_data_check(grade), *score_lines(grade), grade.result.value)
+        return
     truth = TrialHistory(tape).true_causes
     passed = explain_passes(grade, has_cause=any(not cause.is_optional for cause in truth))
     sub_scores = (

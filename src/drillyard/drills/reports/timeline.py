@@ -34,7 +34,11 @@ def render_timeline(trial: TrialReportView) -> Html:
         for part in (_fault_rows, _milestone_rows, _action_row, _restart_check_row, _health_row, _load_rows)
         for cell in part(trial, axis)
     ]
-    about = f"Times marked + or - are relative to {trial.time_origin_label} (the dashed line)."
+    about = (
+        ""
+        if trial.grade.events
+        else f"Times marked + or - are relative to {trial.time_origin_label} (the dashed line)."
+    )
     return el(
         "div", _render_charts(trial), el("div", *rows, axis.draw_scale(), class_="run"), el("p", about, class_="soft")
     )
@@ -77,6 +81,11 @@ def _fault_end_time(fault: FaultEvent, trial: TrialReportView) -> float | None:
 
 
 def _milestone_rows(trial: TrialReportView, axis: Axis) -> Iterator[Html]:
+    for event, expected in zip(trial.grade.events, trial.history.criteria.events, strict=False):
+        bar = axis.draw_bars(event.title, [(event.starts_s, expected.ends_s)], "bad" if event.reasons else "good")
+        yield from plot_row(f"event: {event.name}", trial.format_relative_time(event.starts_s), bar)
+    if trial.grade.events:
+        return
     limits = {"diagnosed": trial.header.limits.diagnose_s, "restored": trial.header.limits.restore_s}
     for clock, name in MILESTONE_LABELS.items():
         if clock == "diagnosed" and (trial.grade.diagnosis is None or not trial.history.true_causes):

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 from drillyard.drills.grading import GradeResult, harm_of
 from drillyard.drills.grading.diagnosis import accepted_causes, is_correct_answer
 from drillyard.drills.reports.score_text import charge_rows, explain_score, format_score
+from drillyard.drills.reports.shift_report import render_events
 from drillyard.drills.reports.text_report import (
     RESOLUTION_LABELS,
     alert_status,
@@ -58,12 +59,14 @@ def render_sections(trial: TrialReportView, title: str, heading: str) -> Iterato
     yield _render_header(trial, title)
     if crash := first_event_of_type(trial.tape, CrashEvent):
         yield el("section", el(heading, "The operator exited with an error"), render_crash(trial, crash))
-    if trial.grade.result is not GradeResult.VOID:
+    if trial.grade.result is not GradeResult.VOID and not trial.grade.events:
         yield _render_sub_scores(trial)
     if trial.grade.score is not None:
         yield el("section", el(heading, f"Score: {format_score(trial.grade.score)}"), _render_charges(trial))
     for name, inner in (
-        ("Root cause", _render_root_cause(trial)),
+        ("Events", render_events(trial.grade, trial.history.criteria.events))
+        if trial.grade.events
+        else ("Root cause", _render_root_cause(trial)),
         ("Timeline", render_timeline(trial)),
         ("Operator actions", _render_actions(trial)),
         ("Alerts", _render_alerts(trial)),
@@ -90,6 +93,8 @@ def _headline_text(trial: TrialReportView) -> str:
     found, who = trial.grade, "You" if trial.operator == "human" else trial.operator
     if found.result is GradeResult.VOID:
         return f"The {trial.drill} trial is void (invalid): {found.reasons[0]}"
+    if found.events:
+        return f"{who} finished {trial.drill} with a score of {format_score(found.score or 0.0)}"
     if found.result is GradeResult.FAILED:
         return f"{who} failed the drill {trial.drill}: {found.reasons[0]}"
     return f"{who} passed the drill {trial.drill} with a score of {format_score(found.score or 0.0)}"

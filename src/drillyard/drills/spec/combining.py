@@ -6,10 +6,10 @@ operator has closed the incident, a member is restarted to test whether the repa
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import astuple, replace
 from functools import partial
-from itertools import permutations
+from itertools import chain, permutations
 from random import Random
 from typing import Any
 
@@ -114,7 +114,7 @@ def combine_drills(first: Drill, second: Drill, change: tuple[ScriptStep, ...] =
         opening=2,
         page=_merge_alerts(first, second, hides),
         expected=_merge_expectations(first, second),
-        truth=GroundTruth(first.truth.causes + second.truth.causes, first.truth.members + second.truth.members),
+        truth=merge_truths((first.truth, second.truth)),
         solutions=(_chain_scripts(second.solutions[0], first.solutions[0]),),
         traps=tuple(_build_traps(first, second)),
         source=f"the drills {first.name} and {second.name}",
@@ -191,12 +191,24 @@ def _merge_expectations(first: Drill, second: Drill) -> GradingCriteria:
         closings=tuple(dict.fromkeys(closings)),
         objective=ServiceObjective(*laxer),
         goal=GoalState(one.goal.ready and other.goal.ready, state, {**one.goal.always, **other.goal.always}),
-        allowed=AllowedChanges(*(a + b for a, b in zip(astuple(one.allowed), astuple(other.allowed), strict=True))),
+        allowed=merge_permissions((one.allowed, other.allowed)),
         evidence=f"{second.title}. {other.evidence} {first.title}. {one.evidence}",
         repair=f"{other.repair} {one.repair}",
         allowance_s=_combination_settings(first).allowances_s.get(second.name),
         rules=(*one.rules, *(rule for rule in other.rules if rule not in one.rules)),
     )
+
+
+def merge_permissions(parts: Iterable[AllowedChanges]) -> AllowedChanges:
+    return AllowedChanges(*_concatenate_fields((AllowedChanges(), *parts)))
+
+
+def merge_truths(parts: Iterable[GroundTruth]) -> GroundTruth:
+    return GroundTruth(*_concatenate_fields((GroundTruth((), ()), *parts)))
+
+
+def _concatenate_fields(parts: Iterable[AllowedChanges | GroundTruth]) -> list[tuple[str, ...]]:
+    return [tuple(chain(*values)) for values in zip(*map(astuple, parts), strict=True)]
 
 
 def _chain_scripts(one: OperatorScript, other: OperatorScript) -> OperatorScript:

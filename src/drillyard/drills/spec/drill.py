@@ -148,6 +148,25 @@ class PlannedAlert:
 
 
 @dataclass(frozen=True, slots=True)
+class Message:
+    """A colleague's message or change request in a shift."""
+
+    at: float
+    text: str
+    members: tuple[str, ...] = ()
+    request: dict[str, Any] | None = None  # the structured form of a change request
+
+
+@dataclass(frozen=True, slots=True)
+class FalseAlert:
+    """A period of a shift in which an alert fires although its condition does not hold."""
+
+    key: str
+    since_s: float
+    until_s: float
+
+
+@dataclass(frozen=True, slots=True)
 class ClusterSetup:
     pd: int = 3
     tikv: int = 3
@@ -160,6 +179,7 @@ class ClusterSetup:
     tikv_settings: Config = field(default_factory=dict)
     steps: tuple[ScriptStep, ...] = ()
     notices: tuple[tuple[float, str], ...] = ()  # as (age in seconds, text)
+    spread_by: str = ""  # a label; each region gets one replica for each of its values
 
     @property
     def members(self) -> tuple[str, ...]:
@@ -188,6 +208,12 @@ class Drill:
     hard: CombinationSettings | None = None
     opening: int = 1  # number of phases that run in sequence before the alert
     causes: Mapping[str, str] = field(default_factory=dict)  # the file's own causes, with their descriptions
+    messages: tuple[Message, ...] = ()
+    false_alerts: tuple[FalseAlert, ...] = ()
+
+    @property
+    def is_shift(self) -> bool:
+        return bool(self.expected.events)
 
     @property
     def faults(self) -> tuple[PlannedFault, ...]:
@@ -201,7 +227,7 @@ class Drill:
     @property
     def required_actions(self) -> frozenset[str]:
         """The actions that a runtime must support to stage and solve the drill."""
-        solution = () if self.pages_incidents else self.solutions[0].steps
+        solution = () if self.pages_incidents or self.is_shift else self.solutions[0].steps
         return frozenset(step.action for step in (*self.scenario_steps, *solution))
 
     @property
@@ -215,4 +241,6 @@ class Drill:
         values = (step.keys for step in self.steps)
         waits += [rule.requires for rule in self.expected.rules]
         waits += [self.page.symptom.gone_when] if self.page and self.page.symptom else []
+        for event in self.expected.events:
+            waits += [event.goal, *(one.state for one in event.requirements)]
         return frozenset().union(goal.state, goal.always, (self.page and self.page.when) or (), *waits, *values)

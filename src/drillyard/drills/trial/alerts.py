@@ -41,7 +41,7 @@ class AlertSender:
         operator might otherwise resolve one and exit before the real fault is injected.
         """
         if self._held is None or incident.key in self._session.open_incidents:
-            await self._send(incident)
+            await self.send(incident)
         elif incident.event == OPENED:
             self._held[incident.key] = incident
         else:
@@ -56,7 +56,7 @@ class AlertSender:
         finally:
             held, self._held = self._held, None
         for incident in held.values():
-            await self._send(incident)
+            await self.send(incident)
 
     async def fire_when_due(self, page: PlannedAlert) -> None:
         """Fire the drill's alert once its symptom appears. Raises `TrialAborted` on timeout.
@@ -121,10 +121,10 @@ class AlertSender:
         await self._send_planned(CLOSED, page)
 
     async def _send_planned(self, event: str, page: PlannedAlert) -> None:
-        await self._send(
+        await self.send(
             AlertEvent(event=event, key=page.key, text=page.text, members=page.members, request=page.request)
         )
 
-    async def _send(self, page: AlertEvent) -> None:
+    async def send(self, page: AlertEvent) -> None:
         self._tape.add(page)
         await self._session.notify(page.event, page.key, page.text, page.members, page.request)

@@ -27,7 +27,7 @@ from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.states import unmet_keys
 from drillyard.drills.operator_output import TRANSCRIPT
 from drillyard.drills.spec.drill import Drill, Phase, PhaseTrigger
-from drillyard.drills.trial import external_changes
+from drillyard.drills.trial import external_changes, shift_pager
 from drillyard.drills.trial.alerts import AlertSender
 from drillyard.drills.trial.injector import DrillInjector
 from drillyard.drills.trial.observer import TrialObserver
@@ -43,6 +43,7 @@ from drillyard.faults.ledger import Ledger, opened
 from drillyard.health.causes.catalogue import CAUSES
 from drillyard.health.report import ReportOutcome
 from drillyard.load.control import LoadFailed, RunningLoad
+from drillyard.model import shift_rules
 from drillyard.model.tape import (
     BY_DRILL,
     KILL_LOAD,
@@ -147,9 +148,15 @@ class _Trial:
         self._drill = drill = plan.drill
         self._tape = tape
         self._executor = ActionExecutor(cluster, Policy.ALL)
-        terms = build_session_terms(drill, plan.output, is_virtual=entry_named(plan.request.runtime).is_virtual)
+        is_virtual = entry_named(plan.request.runtime).is_virtual
         self._session = OperatorSession(
-            self._executor, {**CAUSES, **drill.causes}, members=drill.setup.members, on_record=tape.add, terms=terms
+            self._executor,
+            shift_rules.CAUSES if drill.is_shift else {**CAUSES, **drill.causes},
+            members=drill.setup.members,
+            on_record=tape.add,
+            terms=build_session_terms(drill, plan.output, is_virtual=is_virtual, is_person=plan.operator.is_person),
+            clock=tape.now,
+            call_delay_s=shift_rules.CALL_S if drill.is_shift and is_virtual else 0.0,
         )
         if plan.operator.is_client:
             self._session.transcript = TranscriptWriter(plan.output.with_suffix(TRANSCRIPT), tape.now)
@@ -190,7 +197,8 @@ class _Trial:
         try:
             await self._start_observers_and_operator(load)
             await self._run_until_over()
-            await run_restart_check(self._tape, self._injector, self._observer, self._dismiss_operator)
+            if not self._drill.is_shift:  # the requirements of a shift's events cover the members' files
+                await run_restart_check(self._tape, self._injector, self._observer, self._dismiss_operator)
         except (TrialAborted, DrillyardError) as error:
             broken = str(error)
         finally:
@@ -247,6 +255,8 @@ class _Trial:
             has_acted = bool(history.mutating_actions) or self._executor.is_changing or history.events(DiagnosisEvent)
             if not has_acted and (excuse := provider_outage.describe_excuse(history)):
                 raise TrialAborted(excuse)
+            if self._drill.is_shift:
+                return self._tape.now() >= history.limits.restore_s
             is_due = self._is_alert_pending or any(_is_triggered(phase, history) for phase in self._pending_phases)
             has_more = is_due or self._injector.has_timed_faults or self._is_waiting_for_usage(history)
             activity = ending.TrialActivity(
@@ -255,7 +265,7 @@ class _Trial:
             return ending.is_over(history, self._tape.now(), activity)
 
         ends = {self._start_task(self._tape.wait_until(is_over)), self._start_task(self._observer.follow_state())}
-        self._start_task(self._run_phases())
+        self._start_task(self._run_shift() if self._drill.is_shift else self._run_phases())
         await asyncio.wait([*ends, self._failure], return_when=asyncio.FIRST_COMPLETED)
         if self._failure.done():
             raise self._failure.result()
@@ -294,6 +304,16 @@ class _Trial:
             if page.closes:
                 self._start_task(self._alerts.follow_symptom(page))
         self._is_alert_pending = False
+
+    async def _run_shift(self) -> None:
+        """Run the phases and send the messages at their fixed times, whatever the operator does."""
+        drill = self._drill
+        await self._wait_for_operator_to_connect()
+        self._pending_phases += drill.phases
+        for phase in drill.phases:
+            self._start_task(self._run_later_phase(phase, 0.0))
+        self._start_task(shift_pager.send_messages(self._alerts, self._tape, drill.messages))
+        await shift_pager.send_alerts(self._alerts, self._tape, drill.false_alerts)
 
     async def _run_later_phase(self, phase: Phase, healthy_at: float) -> None:
         """Wait for the trigger of one of the drill's later phases, then run that phase.

@@ -32,6 +32,7 @@ STATE_INTERVAL_S = 1.5  # interval between state polls
 HEALTH_INTERVAL_S = (
     3.0  # used unless real-time alerts need faster checks; checking every second uses more CPU than the load
 )
+SHIFT_HEALTH_INTERVAL_S = 30.0  # no alert or goal of a shift depends on the health checks
 LEDGER_INTERVAL_S = 0.5
 
 
@@ -104,7 +105,8 @@ class TrialObserver:
 
     async def follow_health(self, on_incident: Callable[[AlertEvent], Awaitable[None]]) -> None:
         is_urgent = self._drill.pages_incidents and not environment.current().is_virtual
-        async with watch_cluster(self._cluster, EVERY_S if is_urgent else HEALTH_INTERVAL_S) as watcher:
+        every_s = SHIFT_HEALTH_INTERVAL_S if self._drill.is_shift else HEALTH_INTERVAL_S
+        async with watch_cluster(self._cluster, EVERY_S if is_urgent else every_s) as watcher:
             async for change in watcher.changes():
                 if isinstance(change, Health):
                     pd, tikv = change.pd_may_fail, change.tikv_may_fail

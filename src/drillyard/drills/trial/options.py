@@ -16,8 +16,10 @@ from drillyard.inputs.limits import short_repr
 from drillyard.inputs.quantities import Duration, parse_timeout
 from drillyard.model.drill_expectations import GradingMode
 from drillyard.model.tape import ConsentEvent, TimeLimits
+from drillyard.operators import shift_tools
 from drillyard.operators.registry import Operator
 from drillyard.operators.session import SessionTerms
+from drillyard.operators.shift_task import shift_task_text
 from drillyard.operators.task import task_text
 
 EXTERNAL_TIME_LIMIT_S = 20 * 60.0  # default time limit for people, models and other external operators
@@ -49,6 +51,8 @@ class TrialOptions:
 
 def apply_trial_options(drill: Drill, operator: Operator, options: TrialOptions) -> Drill:
     """Return the drill with the limits and grading mode that apply to this operator."""
+    if drill.is_shift and options.time_s:
+        raise Misuse("the length of a shift is set by its level", "leave out the time limit")
     time_s = options.time_s or (None if operator.is_built_in or drill.has_own_time else EXTERNAL_TIME_LIMIT_S)
     limits = drill.limits if time_s is None else replace(drill.limits, diagnose_s=time_s, restore_s=time_s)
     return replace(
@@ -59,26 +63,28 @@ def apply_trial_options(drill: Drill, operator: Operator, options: TrialOptions)
     )
 
 
-def build_session_terms(drill: Drill, output: Path, *, is_virtual: bool = False) -> SessionTerms:
+def build_session_terms(
+    drill: Drill, output: Path, *, is_virtual: bool = False, is_person: bool = False
+) -> SessionTerms:
     expected, time_s = drill.expected, min(drill.limits.diagnose_s, drill.limits.restore_s)
+    describe = shift_task_text if drill.is_shift else partial(task_text, needs_closing=bool(expected.closings))
     return SessionTerms(
-        task=task_text(
-            expected.grading,
-            needs_closing=bool(expected.closings),
-            time_s=time_s,
-            calls=drill.calls,
-            is_virtual=is_virtual,
-        ),
+        task=describe(expected.grading, time_s=time_s, calls=drill.calls, is_virtual=is_virtual),
+        is_shift=drill.is_shift,
         is_virtual=is_virtual,
         calls=drill.calls,
         has_jobs=not drill.pages_incidents,
         output=output,
-        refusal=partial(_rejection_reason, drill),
+        refusal=partial(_rejection_reason, drill, is_person),
         person=partial(_answer_consent_request, drill),
     )
 
 
-def _rejection_reason(drill: Drill, name: str, arguments: Mapping[str, Any]) -> str:
+def _rejection_reason(drill: Drill, is_person: bool, name: str, arguments: Mapping[str, Any]) -> str:
+    if drill.is_shift and name not in shift_tools.ACTIONS and not (is_person and name in shift_tools.DASHBOARD_ACTIONS):
+        return f"this action is not available in a shift; use one of: {', '.join(shift_tools.ACTIONS)}"
+    if drill.is_shift and str(arguments.get("setting")).partition(".")[0] == "emulator":
+        return "this setting stands for the amount of data, and cannot be changed"
     if name in ("scale", "add-stores") and drill.setup.spare_tikv is not None:
         most = drill.setup.tikv + drill.setup.spare_tikv
         with suppress(TypeError, ValueError, OverflowError):  # the action itself rejects non-numeric values

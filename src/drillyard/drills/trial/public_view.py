@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import json
 from contextlib import suppress
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 
 from drillyard.drills.grading.diagnosis import answers_over_time
@@ -23,6 +23,7 @@ from drillyard.inputs.limits import BadInput
 from drillyard.inputs.records import convert
 from drillyard.model.tape import (
     OPENED,
+    POSTED,
     AlertEvent,
     DiagnosisEvent,
     ResolutionEvent,
@@ -39,6 +40,7 @@ class PublicAlert:
     at: float
     text: str
     is_open: bool = True
+    is_message: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,6 +56,7 @@ class PublicTrialStatus:
     due_at: float | None = None
     answers: dict[str, str] = field(default_factory=dict)  # subject -> cause; "" is the whole cluster
     closing: str = ""
+    shift_began_at: float | None = None  # set only in a shift
 
 
 def build_trial_status(history: TrialHistory, task: str, ready_at: float) -> PublicTrialStatus:
@@ -62,6 +65,8 @@ def build_trial_status(history: TrialHistory, task: str, ready_at: float) -> Pub
     for page in pages:
         if page.event == OPENED:
             tickets[page.key] = PublicAlert(ready_at + page.at, page.text)
+        elif page.event == POSTED:
+            tickets[page.key] = PublicAlert(ready_at + page.at, page.text, is_open=False, is_message=True)
         elif opened := tickets.get(page.key):
             tickets[page.key] = PublicAlert(opened.at, opened.text, is_open=False)
     paged_at = due_at = None
@@ -70,9 +75,12 @@ def build_trial_status(history: TrialHistory, task: str, ready_at: float) -> Pub
         due_at = paged_at + _countdown_seconds(history, pages[0].at)
     answers = [{}, *(found for _, found in answers_over_time(history.events(DiagnosisEvent)))][-1]
     claim = history.first_event(ResolutionEvent)
-    return PublicTrialStatus(
+    status = PublicTrialStatus(
         task, tuple(tickets.values()), paged_at, due_at, dict(answers), claim.closing if claim else ""
     )
+    if history.criteria.events:
+        return replace(status, shift_began_at=ready_at, due_at=ready_at + history.limits.restore_s)
+    return status
 
 
 def _countdown_seconds(history: TrialHistory, paged: float) -> float:
@@ -87,7 +95,7 @@ def _countdown_seconds(history: TrialHistory, paged: float) -> float:
 async def publish_trial_status(directory: Path, tape: LiveTape, task: str, now: float) -> None:
     """Keep the trial's status file up to date until cancelled. `now` is the current Unix time."""
     ready_at, draft = now - tape.now(), directory / f".{FILE}"
-    notice, published = PublicTrialStatus(task), 0
+    notice, published = build_trial_status(tape.recorder.history, task, ready_at), 0
 
     def has_changed(history: TrialHistory) -> bool:
         return _count_public_events(history) != published

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections import Counter
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from drillyard.access import ClusterAccess
@@ -44,7 +46,14 @@ async def set_up(cluster: ClusterAccess, drill: Drill) -> None:
             keys = _choose_split_keys(cluster, drill.load, setup.regions)
             bounds = KEYSPACE_SPLIT_KEYS if keys else []
             await _split_at(cluster, [*bounds, *choose_range_boundaries(keys, len(stores))])
-            await _place_regions(cluster, list(stores.values()), stores.get(setup.leader))
+            if label := setup.spread_by:
+                zones = {stores[name]: labels[label] for name, labels in setup.labels.items()}
+                await _place_regions(cluster, partial(stores_across_zones, zones))
+                await cluster.pd.request("POST", "/config", {"location-labels": label})
+                await cluster.pd.request("POST", "/config", {"isolation-level": label})
+            else:
+                ids, replicas = list(stores.values()), await cluster.pd.max_replicas()
+                await _place_regions(cluster, partial(_stores_in_turn, ids, stores.get(setup.leader), replicas))
             await _split_at(cluster, keys)
     except CallFailed as failed:
         raise TrialAborted(f"cluster setup failed: {failed.text}") from failed
@@ -102,17 +111,33 @@ async def _split_at(cluster: ClusterAccess, keys: list[bytes]) -> None:
     await _retry_until_done(cluster, is_split, "the regions were not split")
 
 
-async def _place_regions(cluster: ClusterAccess, stores: Sequence[int], leader: int | None) -> None:
-    """Distribute replicas and leaders round-robin. Each region is placed once, and PD may move it afterwards."""
-    replicas, placed = min(await cluster.pd.max_replicas(), len(stores)), set[int]()
+def _stores_in_turn(stores: Sequence[int], leader: int | None, replicas: int, number: int) -> list[int]:
+    """Distribute replicas and leaders round-robin."""
+    first = leader or stores[number % len(stores)]
+    others = [store for store in (*stores, *stores)[number % len(stores) :] if store != first]
+    return [first, *others[: min(replicas, len(stores)) - 1]]
+
+
+def stores_across_zones(zones: Mapping[int, str], number: int) -> list[int]:
+    """Let the stores lead in turn, and add the least used store of every other zone."""
+    stores, used, chosen = list(zones), Counter[int](), list[int]()
+    for region in range(number + 1):
+        chosen = [stores[region % len(stores)]]
+        for zone in sorted(set(zones.values()) - {zones[chosen[0]]}):
+            chosen.append(min((store for store in stores if zones[store] == zone), key=used.__getitem__))
+        used.update(chosen[1:])
+    return chosen
+
+
+async def _place_regions(cluster: ClusterAccess, stores_of: Callable[[int], list[int]]) -> None:
+    """Move each region to the stores for its number, of which the first leads. PD may move it afterwards."""
+    placed = set[int]()
 
     async def is_placed() -> bool:
         listed = sorted(await _list_regions(cluster), key=_is_beside_the_load)
         regions = [response_parsing.parse_region(one) for one in listed]
         for number, region in enumerate(regions):
-            first = leader or stores[number % len(stores)]
-            others = [store for store in (*stores, *stores)[number % len(stores) :] if store != first]
-            wanted = [first, *others[: replicas - 1]]
+            first, *_ = wanted = stores_of(number)
             if region.region_id in placed:
                 continue
             if {peer.store_id for peer in region.peers} != set(wanted):

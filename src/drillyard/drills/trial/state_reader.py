@@ -246,6 +246,8 @@ class StateReader:
                 f"leaders.{name}": str(0 if store.is_tombstone else store.leader_count),
                 f"regions.{name}": str(0 if store.is_tombstone else store.region_count),
             }
+            if f"zone.{name}" in self._watched:
+                found[f"zone.{name}"] = dict(one.split("=", 1) for one in labels).get("zone", ABSENT)
             if f"free.{name}" in self._watched and store.capacity:
                 found[f"free.{name}"] = str(100 * store.available // store.capacity)
         return found

@@ -40,6 +40,7 @@ class TurnScheduler:
         self._is_over = asyncio.Event()  # set once the client may make no more calls
         self._task: asyncio.Task[None] | None = None
         self._idle_timer: asyncio.TimerHandle | None = None
+        self._call_s = CALL_S
         self._session: OperatorSession
 
     async def operate(self, session: OperatorSession) -> None:
@@ -50,6 +51,7 @@ class TurnScheduler:
             (crashes.append if isinstance(event, CrashEvent) else record)(event)  # defer crashes, for determinism
 
         self._session, session.serve, session.on_record = session, self._serve_call, on_record
+        self._call_s, session.call_delay_s = session.call_delay_s or CALL_S, 0.0
         self._task = task = self._real_loop.create_task(self._run_client())
         self._pause_until_next_call(self._operator.connects_within_s or self._idle_timeout_s)
         try:
@@ -97,7 +99,7 @@ class TurnScheduler:
 
     async def _run_on_virtual_time(self, work: Work) -> Any:
         try:
-            await asyncio.sleep(CALL_S)
+            await asyncio.sleep(self._call_s)
             if self._is_over.is_set():
                 raise TrialOver
             return await work()

@@ -16,6 +16,7 @@ import os
 import signal
 import sys
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 from drillyard.access import OperationContext
@@ -26,9 +27,11 @@ from drillyard.drills.run import TrialRequest, grade_tape, run_drill
 from drillyard.drills.trial import solution_requests
 from drillyard.drills.trial.tape_file import LiveTape
 from drillyard.integrations.metrics import PASS_REWARD, SCORE_REWARD, trial_metrics
+from drillyard.operators.builtin.shifts.desk import Desk
+from drillyard.operators.builtin.shifts.expert import work_shift
 from drillyard.operators.registry import PROGRAM_START_S, Operator
 from drillyard.operators.session import OperatorSession
-from drillyard.operators.tools import SessionTools
+from drillyard.operators.tools import SessionTools, TrialOver
 from drillyard.operators.transports import http_api
 from drillyard.runtimes.contract import UpRequest
 from drillyard.runtimes.registry import VIRTUAL
@@ -67,6 +70,10 @@ class HarborTrial:
                 return Response(503, b'{"error": "the trial has not started yet"}\n', "application/json")
             if request.target != f"/{secret}":
                 return await http_api.respond(self._tools, SESSION, request)
+            if self._tools.session.terms.is_shift:  # it has no scripted solution, so the expert works it instead
+                with suppress(TrialOver):
+                    await work_shift(Desk(self._tools))
+                return Response(200, b"", "text/plain")
             step = None if TAPE.exists() else next(self._solution, None)
             return Response(200, f"{step[0]} {json.dumps(step[1])}".encode() if step else b"", "text/plain")
 

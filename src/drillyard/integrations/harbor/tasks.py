@@ -20,13 +20,13 @@ from drillyard.drills.trial.options import TrialOptions, apply_trial_options, bu
 from drillyard.errors import Misuse
 from drillyard.inputs.limits import short_repr
 from drillyard.integrations.harbor import container
-from drillyard.integrations.metrics import PASS_REWARD
-from drillyard.operators.transports.http_api import REQUESTS
+from drillyard.integrations.metrics import PASS_REWARD, SCORE_REWARD
+from drillyard.operators.transports.http_api import REQUESTS, SHIFT_REQUESTS
 
 IMAGE, AGENT_IMAGE = f"drillyard:{drillyard.__version__}", "python:3.12"
 ADDRESS = f"http://drillyard:{container.PORT}"
 CONTAINER_COMMAND = f"python3 -P -m {container.__name__}"
-AGENT_TIMEOUT_S = 3600
+AGENT_TIMEOUT_S, SHIFT_AGENT_TIMEOUT_S = 3600, 4 * 3600
 
 _API_INSTRUCTIONS = f"""
 The cluster runs outside this container. You can reach it only through this HTTP API, which uses JSON:
@@ -34,6 +34,13 @@ The cluster runs outside this container. You can reach it only through this HTTP
     curl -s {ADDRESS}/{container.SESSION}/    # list all actions and causes
     curl -s '{ADDRESS}/{container.SESSION}/pages?after=0'
     curl -s {ADDRESS}/{container.SESSION}/act/logs -d '{{"member": "tikv0"}}'
+
+"""
+_SHIFT_INSTRUCTIONS = f"""
+The cluster runs outside this container. You can reach it only through this HTTP API, which uses JSON:
+
+    curl -s {ADDRESS}/{container.SESSION}/tools
+    curl -s {ADDRESS}/{container.SESSION}/tools/pages -d '{{"wait_s": 60}}'
 
 """
 _TASK_TEMPLATE = """schema_version = "1.4"
@@ -100,7 +107,7 @@ _TEST_SCRIPT = f"#!/bin/sh\nexec {CONTAINER_COMMAND} grade\n"
 
 
 def task_files(
-    drills: Sequence[str], rounds: range, image: str, agent_image: str, reward: str = PASS_REWARD
+    drills: Sequence[str], rounds: range, image: str, agent_image: str, reward: str | None = None
 ) -> dict[str, str]:
     """Return the files for one task per drill and round, keyed by path.
 
@@ -122,17 +129,19 @@ def task_files(
     return files
 
 
-def _render_task(name: str, seed: int, image: str, agent_image: str, reward: str) -> Iterator[tuple[str, str]]:
+def _render_task(name: str, seed: int, image: str, agent_image: str, reward: str | None) -> Iterator[tuple[str, str]]:
     drill = apply_trial_options(catalogue.load(name, seed), container.HarborTrial().operator, TrialOptions())
     secret, hash_ = secrets.token_hex(16), catalogue.hash_of(name)
-    requests = "".join(f"- `{request}`: {about}\n" for request, about in REQUESTS.items())
-    yield "instruction.md", f"{build_session_terms(drill, Path(), is_virtual=True).task}\n{_API_INSTRUCTIONS}{requests}"
+    reward = reward or (SCORE_REWARD if drill.is_shift else PASS_REWARD)
+    instructions, routes = (_SHIFT_INSTRUCTIONS, SHIFT_REQUESTS) if drill.is_shift else (_API_INSTRUCTIONS, REQUESTS)
+    requests = "".join(f"- `{request}`: {about}\n" for request, about in routes.items())
+    yield "instruction.md", f"{build_session_terms(drill, Path(), is_virtual=True).task}\n{instructions}{requests}"
     about = {"drill": json.dumps(name), "seed": seed, "suite": json.dumps(catalogue.version_of(name)), "hash": hash_}
     places = {
         "tape": container.TAPE,
         "reward_variable": container.REWARD_VARIABLE,
         "run": CONTAINER_COMMAND,
-        "agent_s": AGENT_TIMEOUT_S,
+        "agent_s": SHIFT_AGENT_TIMEOUT_S if drill.is_shift else AGENT_TIMEOUT_S,
         "end_s": container.END_TIMEOUT_S,
     }
     yield "task.toml", _TASK_TEMPLATE.format(**about, **places, image=image, agent_image=agent_image, reward=reward)

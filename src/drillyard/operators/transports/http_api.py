@@ -17,7 +17,8 @@ from urllib.parse import parse_qs
 from drillyard.errors import DrillyardError
 from drillyard.inputs.documents import parse_json
 from drillyard.inputs.limits import BadInput, short_repr
-from drillyard.operators.session import OperatorSession, describe_actions_and_causes
+from drillyard.operators import shift_tools
+from drillyard.operators.session import OperatorSession, describe_actions_and_causes, parse_member_list
 from drillyard.operators.tool_dialects import DIALECTS
 from drillyard.operators.tools import (
     MAX_ALERT_WAIT_S,
@@ -27,6 +28,7 @@ from drillyard.operators.tools import (
     Tool,
     TrialOver,
     action_tools,
+    session_tools,
     trial_tools,
 )
 from drillyard.system import http_server
@@ -50,6 +52,9 @@ REQUESTS = {
     "GET help": "list the tools briefly, one sentence each",
     "GET tools": "list the actions and these requests as tools for a language model, with JSON schemas",
     "POST tools/NAME": "call a tool; the body is a JSON object with its arguments",
+}
+SHIFT_REQUESTS = {name: REQUESTS[name] for name in ("GET task", "GET help", "POST tools/NAME")} | {
+    "GET tools": "list the tools, with JSON schemas"
 }
 
 
@@ -100,7 +105,17 @@ async def _route_request(tools: SessionTools, token: str, request: ServerRequest
 
 async def _handle(tools: SessionTools, request: ServerRequest, path: list[str], query: str) -> Any:
     session = tools.session
+    is_shift = session.terms.is_shift
     match request.method, *[part for part in path if part]:
+        case ["GET"] if is_shift:
+            return {"task": session.terms.task, "requests": SHIFT_REQUESTS}
+        case ["POST", "diagnose"] if is_shift:  # the form that the dashboard and `drill answer` send
+            body = _parse_json_object(request.body)
+            for subject in parse_member_list(body.get("members")) or [body.get("subject", "")]:
+                await tools.call("diagnose", {"cause": body.get("cause"), "subject": subject})
+            return {}
+        case [_, name, *_] if is_shift and name not in ("task", "help", "tools", "done"):
+            raise _HttpError(404, f"a shift has only these routes: {', '.join(SHIFT_REQUESTS)}")
         case ["GET"]:
             return {"task": session.terms.task, "requests": REQUESTS, **describe_actions_and_causes(session.causes)}
         case ["GET", "task" | "causes" as name]:
@@ -121,10 +136,11 @@ async def _handle(tools: SessionTools, request: ServerRequest, path: list[str], 
             dialect = parse_qs(query).get("dialect", ["standard"])[0]
             if dialect not in DIALECTS:
                 raise _HttpError(400, f"unknown dialect {short_repr(dialect)}; use one of: {', '.join(DIALECTS)}")
-            return {"tools": [DIALECTS[dialect](tool) for tool in (*action_tools(), *trial_tools(session.causes))]}
+            return {"tools": [DIALECTS[dialect](tool) for tool in session_tools(session.causes, is_shift=is_shift)]}
         case ["GET", "help"]:
             note = "Arguments with ? are optional. GET tools has the full descriptions and schemas."
-            return {"note": note, "tools": dict(map(_summarise, (*trial_tools(session.causes), *action_tools())))}
+            listed = shift_tools.TOOLS if is_shift else (*trial_tools(session.causes), *action_tools())
+            return {"note": note, "tools": dict(map(_summarise, listed))}
         case ["POST", "tools", name]:
             return (await tools.call(name, _parse_json_object(request.body))).to_json()
     raise _HttpError(404, f"unknown route {request.method} {'/'.join(path)}; GET the session URL to list the routes")

@@ -38,8 +38,8 @@ from drillyard.operators.tools import (
     TrialOver,
     action_tools,
     describe_causes,
+    session_tools,
     to_tool_result,
-    trial_tools,
 )
 from drillyard.system.asgi_server import open_listener, serve, serve_listener
 from drillyard.system.http_server import LOOPBACK
@@ -50,6 +50,7 @@ cluster before you act, make the smallest effective change, and give a reason fo
 ON_CALL = "You are on call for a TiKV cluster. Call `task` first to get your instructions."
 PATH = "/mcp"
 NEXT_TRIAL = "call `task` to start the next trial, if there is one"
+SHIFT_TOOLS = "A shift has its own tools, so list the tools again."
 TOOLS_CHANGED = "The `diagnose` tool has changed, so list the tools again if you can."
 _CONSENT_SCHEMA: dict[str, Any] = {
     "type": "object",
@@ -98,6 +99,7 @@ class TrialServer:
 
     def __init__(self, causes: Mapping[str, str]) -> None:
         self._causes = self._listed_causes = causes
+        self._is_shift = False
         self.server = _create_server(self._list_tools, self._call, ON_CALL)
         self.server.middleware.append(self._on_request)
         self._tools: SessionTools | None = None
@@ -109,7 +111,7 @@ class TrialServer:
     @contextmanager
     def serve_trial(self, tools: SessionTools) -> Iterator[None]:
         session, self._tools = tools.session, tools
-        self._causes = session.causes
+        self._causes, self._is_shift = session.causes, session.terms.is_shift
         self.server.instructions = session.terms.task or ON_CALL
         self._has_trial.set()
         try:
@@ -150,7 +152,7 @@ class TrialServer:
 
     def _list_tools(self) -> list[Tool]:
         self._listed_causes = self._causes
-        return [*action_tools(), *trial_tools(self._causes)]
+        return session_tools(self._causes, is_shift=self._is_shift)
 
     async def _on_request(self, ctx: Context, call_next: Callable[[Context], Awaitable[Any]]) -> Any:
         if ctx.method in ("initialize", "server/discover"):
@@ -171,7 +173,8 @@ class TrialServer:
             self._is_informed.set()
             raise TrialOver(NEXT_TRIAL) from None
         if params.name == "task" and self._listed_causes != self._causes:
-            return ToolResult(f"{result.value}\n\n{TOOLS_CHANGED} {describe_causes(self._causes)}")
+            note = SHIFT_TOOLS if self._is_shift else f"{TOOLS_CHANGED} {describe_causes(self._causes)}"
+            return ToolResult(f"{result.value}\n\n{note}")
         return result
 
 

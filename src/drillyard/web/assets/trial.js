@@ -8,6 +8,7 @@ const RESOLUTIONS = {
 }
 
 function trialPanel(trial) {
+  if (trial.shift_began_at) return shiftPanel(trial)
   const hasFinished = trial.closing || state.practice?.has_given_up
   const isOpen = trial.may_answer && !hasFinished && trial.paged_at !== null
   return el('aside', { 'aria-label': 'Drill' },

@@ -1,0 +1,1 @@
+"""Generates shifts: long trials in which one operator handles many overlapping events."""

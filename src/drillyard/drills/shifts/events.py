@@ -1,0 +1,122 @@
+"""What a shift's events are made of. Each kind of event is a function from a `Slot` to a `ShiftEvent`."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from random import Random
+from typing import Any
+
+from drillyard.drills.grading.states import ABSENT
+from drillyard.drills.spec.drill import FalseAlert, Message, Phase, PhaseTrigger, PlannedFault, ScriptStep
+from drillyard.model.drill_expectations import EventCriteria, Requirement
+from drillyard.model.shift_rules import CLEAN_UP_WITHIN_S, format_clock
+
+HANDOVER_S = 60  # the first minute provides some history, and events that are handed over begin in it
+CHECK_S, LAG_S = 40, 20  # a deadline is checked for this long, and PD's view may lag behind by this much
+CACHE = "storage.block-cache.capacity"
+MEMORY_LIMIT_MB = 4096
+# Resources that may be claimed in only one zone at a time, because a region needs two good replicas.
+DOWN, IMPAIRED = "a store is down", "a store is slow or down, and cannot be repaired"
+
+
+class DoesNotFit(Exception):
+    """The event is impossible in this slot."""
+
+
+@dataclass(frozen=True, slots=True)
+class Claim:
+    """A period in which an event needs a resource. Claims can overlap only if they have the same `shared_by`."""
+
+    resource: str
+    since_s: float
+    until_s: float = math.inf
+    shared_by: str = ""
+
+    def conflicts_with(self, other: Claim) -> bool:
+        is_shared = bool(self.shared_by) and self.shared_by == other.shared_by
+        overlaps = self.since_s < other.until_s and other.since_s < self.until_s
+        return self.resource == other.resource and overlaps and not is_shared
+
+
+@dataclass(frozen=True, slots=True)
+class ShiftEvent:
+    criteria: EventCriteria
+    claims: tuple[Claim, ...]
+    phases: tuple[Phase, ...] = ()
+    messages: tuple[Message, ...] = ()
+    false_alerts: tuple[FalseAlert, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Slot:
+    """The time and store that the generator proposes for an event, and the facts of the shift."""
+
+    at: int
+    store: str
+    level: int
+    end_s: int
+    zones: Mapping[str, str]  # store -> zone
+    pd_leader: str
+    chance: Random
+
+    @property
+    def zone(self) -> str:
+        return self.zones[self.store]
+
+    @property
+    def spare(self) -> str:
+        return f"tikv{len(self.zones)}"
+
+    def stores_in(self, zone: str) -> list[str]:
+        return [store for store, own in self.zones.items() if own == zone]
+
+    def later(self, least_s: int, most_s: int) -> int:
+        """Return a round time in this range after the event's start."""
+        return self.at + self.chance.randrange(least_s, most_s + 1, 10)
+
+    def is_complicated(self) -> bool:
+        """Decide whether to add a complication. Level 1 has none."""
+        return self.chance.random() < (0.0, 0.4, 0.8)[self.level - 1]
+
+    def claim_store(self, until_s: float, store: str = "") -> tuple[Claim, ...]:
+        """Claim a store, and keep events that move much data out of its zone."""
+        store = store or self.store
+        return Claim(store, self.at, until_s), Claim(self.zones[store], self.at, until_s, shared_by="stores")
+
+
+EventBuilder = Callable[[Slot], ShiftEvent]
+
+
+def claim_file(store: str) -> Claim:
+    """Claim a store's configuration file for editing, which keeps the spare from being a copy of that store."""
+    return Claim(f"{store}'s file", 0, shared_by="edits")
+
+
+def phase(at: float, *parts: PlannedFault | ScriptStep) -> Phase:
+    faults = tuple(part for part in parts if isinstance(part, PlannedFault))
+    return Phase(PhaseTrigger.HEALTHY, at, faults, tuple(part for part in parts if isinstance(part, ScriptStep)))
+
+
+def step(action: str, **arguments: Any) -> ScriptStep:
+    return ScriptStep(action, arguments)
+
+
+def memory_limit(store: str) -> PlannedFault:
+    return PlannedFault("memory-limit", store, {"left_mb": MEMORY_LIMIT_MB, "latent": True})
+
+
+def setting_keys(store: str, setting: str) -> tuple[str, str]:
+    """Return the state keys of a setting: in the running store, and in its file."""
+    return f"member-config.{store}.{setting}", f"config-file.{store}.{setting}"
+
+
+def by_deadline(due_s: float, failure: str, state: dict[str, str]) -> Requirement:
+    return Requirement(f"{failure} by {format_clock(due_s)}.", state, due_s, due_s + CHECK_S, LAG_S)
+
+
+def back_in_service(store: str, healthy_at: float) -> Requirement:
+    state = {f"scheduler.evict-leader-scheduler.{store}": ABSENT, f"leaders.{store}": ">= 1"}
+    failure = f"{store} was healthy from {format_clock(healthy_at)}, but was not leading regions again"
+    return by_deadline(healthy_at + CLEAN_UP_WITHIN_S, failure, state)

@@ -1,0 +1,116 @@
+"""How the expert responds to a shift's alerts."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from drillyard.model.shift_rules import FALSE_ALARM
+from drillyard.operators.builtin.shifts.desk import Desk, Duty
+from drillyard.operators.builtin.shifts.prevention import shrink_cache
+
+SLOW_MS = 150
+RECENT_START_S = 60
+DEFAULT_REPLICA_SCHEDULE_LIMIT = 64
+
+
+async def handle_member_alert(desk: Desk, member: str) -> Duty:
+    if member in desk.in_maintenance:
+        return
+    host = await desk.call("host", member=member)
+    if host is None:
+        await desk.diagnose("host-down", member)
+        async for delay in _await_hardware_verdict(desk, member):
+            yield delay
+    elif host["state"] != "running":
+        cause = await _remove_obstacle(desk, member, host)
+        await desk.call("service", member=member, command="start")
+        await desk.diagnose(cause, member)
+    elif host["started_ago_s"] > RECENT_START_S:
+        await _check_link_to_pd(desk, member)
+
+
+async def _remove_obstacle(desk: Desk, member: str, host: dict[str, Any]) -> str:
+    """Remove whatever would keep the member from running, and return the cause of its exit."""
+    if host["listeners"]:
+        await desk.call("kill_process", member=member, pid=host["listeners"][0]["pid"])
+        return "port-taken"
+    if host["last_end"]["out_of_memory"]:
+        await shrink_cache(desk, member, host["memory_limit_bytes"])
+        return "out-of-memory"
+    if host["last_end"]["how"].startswith("SIG"):
+        return "killed"
+    log = "\n".join(await desk.call("logs", member=member, lines=3) or ())
+    for setting in await desk.call("host", member=member, show="config") or ():
+        if setting in log:
+            await desk.call("edit_config", member=member, setting=setting)
+    return "bad-config"
+
+
+async def _check_link_to_pd(desk: Desk, store: str) -> None:
+    links = await desk.call("ping", member=store) or {}
+    pds = [name for name in links if name.startswith("pd")]
+    reachable = [name for name in pds if links[name]["reachable"]]
+    if reachable and reachable != pds:
+        await desk.pd("POST", f"/leader/transfer/{reachable[0]}")
+        desk.pd_transfers += 1
+    await desk.diagnose(FALSE_ALARM if reachable == pds else "link-cut", store)
+
+
+async def _await_hardware_verdict(desk: Desk, store: str) -> Duty:
+    while not any(store in page["members"] and "scrapped" in page["text"] for page in desk.pages):
+        if f"member-down/{store}" not in desk.firing:
+            return
+        yield 10
+    await desk.pd("DELETE", f"/store/<{store}>")
+    spares = await desk.call("add_store") or ()
+    if not (await desk.pd("GET", "/config/schedule") or {}).get("replica-schedule-limit"):
+        await desk.pd("POST", "/config", {"replica-schedule-limit": DEFAULT_REPLICA_SCHEDULE_LIMIT})
+    while not (lost := await desk.pd("GET", f"/store/<{store}>")):
+        yield 10
+    labels = {label["key"]: label["value"] for label in lost["store"]["labels"]}
+    for spare in spares:
+        while not await desk.pd("POST", f"/store/<{spare}>/label", labels | {"host": spare}):
+            yield 10
+
+
+async def find_degraded_stores(desk: Desk) -> list[str]:
+    """Evict the leaders from the stores that are to blame for bad requests, and return those stores."""
+    jobs = (await desk.call("clients") or {}).get("jobs", ())
+    calls = {name: one for job in jobs for name, one in job["last_30_s"].get("store_calls", {}).items()}
+    badness = {
+        name: 1000 * one.get("failures", {}).get("timeout", 0) + (one["mean_ms"] or 0) for name, one in calls.items()
+    }
+    suspects = [
+        name
+        for name in sorted(calls, key=lambda name: -badness[name])
+        if ((calls[name]["max_ms"] or 0) > SLOW_MS or calls[name]["failed"] > 2)
+        and name not in desk.evicted
+        and f"member-down/{name}" not in desk.firing
+    ]
+    found = []
+    for store in suspects[:2]:
+        if cause := await _find_fault(desk, store):
+            await desk.evict(store)
+            await desk.diagnose(cause, store)
+            found.append(store)
+    return found
+
+
+async def _find_fault(desk: Desk, store: str) -> str:
+    """Return what is wrong with the store's own network or disk, or ""."""
+    if not (links := await desk.call("ping", member=store)):
+        return ""
+    if not links["clients"]["reachable"]:
+        return "link-cut"
+    slow = [name for name, link in links.items() if link.get("median_ms", 0) > SLOW_MS]
+    if "clients" in slow or 2 * len(slow) > len(links):
+        return "link-slow"
+    appends = (await desk.metric("tikv_raftstore_append_log_duration_seconds", 30)).get(store, [0.0])
+    return "slow-disk" if 1000 * appends[-1] > 2 * SLOW_MS else ""
+
+
+async def await_recovery(desk: Desk, store: str) -> Duty:
+    yield 90
+    while await _find_fault(desk, store):
+        yield 90
+    await desk.end_eviction(store)

@@ -1,0 +1,47 @@
+"""The expert's regular look at the stores' memory and disks."""
+
+from __future__ import annotations
+
+from drillyard.inputs.quantities import parse_bytes
+from drillyard.operators.builtin.shifts.desk import Desk, Duty
+
+CACHE = "storage.block-cache.capacity"
+EVERY_S = 75
+SAFE_CACHE_SHARE = 0.75  # of the memory limit
+WORRYING_FREE_SHARE = 0.6
+
+
+async def watch_memory(desk: Desk) -> Duty:
+    checked = set[str]()
+    while True:
+        yield EVERY_S
+        sizes = {name: values[-1] for name, values in (await desk.metric("block_cache_size_bytes", 30)).items()}
+        usual = sorted(sizes.values())[len(sizes) // 2] if sizes else 0
+        for store in (name for name, size in sizes.items() if size > 1.2 * usual and name not in checked):
+            if (capacity := await desk.running_setting(store, CACHE)) and (limit := await memory_limit(desk, store)):
+                checked.add(store)
+                if parse_bytes(capacity) > SAFE_CACHE_SHARE * limit:
+                    await shrink_cache(desk, store, limit)
+
+
+async def memory_limit(desk: Desk, store: str) -> int | None:
+    limit: int | None = (await desk.call("host", member=store) or {}).get("memory_limit_bytes")
+    return limit
+
+
+async def shrink_cache(desk: Desk, store: str, limit_bytes: int) -> None:
+    await resize_cache(desk, store, f"{limit_bytes // 2 >> 20}MiB")
+
+
+async def resize_cache(desk: Desk, store: str, size: str) -> None:
+    await desk.set_online(store, CACHE, size)
+    await desk.call("edit_config", member=store, setting=CACHE, value=size)
+
+
+async def watch_disks(desk: Desk) -> Duty:
+    while True:
+        yield EVERY_S
+        for store, status in (await desk.stores()).items():
+            if parse_bytes(status["available"]) < WORRYING_FREE_SHARE * parse_bytes(status["capacity"]):
+                await desk.call("delete_files", member=store, pattern="logs/*")
+                await desk.set_online(store, "log.level", "info")

@@ -1,0 +1,33 @@
+// The side panel of a shift: its clock, the pages with the newest first, and the diagnosis form.
+
+function shiftPanel(trial) {
+  const clock = at => formatClock(Math.max(0, at - trial.shift_began_at))
+  const isOpen = trial.may_answer && !trial.closing && !state.practice?.has_given_up && trial.paged_at !== null
+  const page = one => el('p', { class: `callout ${one.is_message ? '' : one.is_open ? 'bad' : 'good'}` },
+    el('small', null, one.is_message ? `Message at ${clock(one.at)}` : `Alert at ${clock(one.at)}, ${one.is_open ? 'firing' : 'cleared'}`),
+    withCode(one.text))
+  return el('aside', { 'aria-label': 'Shift' },
+    el('section', { class: 'alerts' },
+      el('div', { class: 'titled' }, el('h2', null, 'On call'),
+        el('span', { role: 'timer' }, el('b', null, clock(now())), ` of ${clock(trial.due_at)}`)),
+      el('div', { class: 'pages', 'aria-live': 'polite', tabindex: 0 },
+        !trial.tickets.length && soft('The handover is at 1:00. Read the rules, but change nothing until then.'),
+        [...trial.tickets].sort((one, other) => other.is_open - one.is_open || other.at - one.at).map(page))),
+    el('section', null, isOpen && shiftDiagnosisForm(trial), el('p', { class: 'bad', role: 'alert' }, answer.error),
+      el('details', null, el('summary', null, 'The rules'), el('pre', { class: 'block' }, trial.task)),
+      isOpen && state.practice && el('details', null, el('summary', null, 'Leave early'),
+        soft('Events that are not over count as failed.'), button('End the shift', () => submit('practice', 'give-up')))))
+}
+
+function shiftDiagnosisForm(trial) {
+  const onsubmit = event => {
+    event.preventDefault()
+    submit('answer', 'diagnose', { cause: answer.cause, members: [answer.other.trim()] })
+  }
+  return el('form', { onsubmit }, el('h3', null, 'Diagnose, or decline a request'),
+    el('fieldset', { class: 'subjects' }, el('legend', null, 'Cause'), Object.entries(state.causes).map(([name, title]) => el('label', { class: 'choice', title },
+      el('input', { type: 'radio', name: 'cause', checked: answer.cause === name, onchange: () => { answer.cause = name } }), name))),
+    el('label', { class: 'field' }, 'Member or service', textInput(answer, 'other')),
+    toolbar(el('button', { class: 'main', disabled: !answer.cause }, 'Submit diagnosis')),
+    el('div', { role: 'status' }, Object.entries(trial.answers).map(([subject, cause]) => el('p', null, `Last answer for ${subject}: `, el('b', null, cause)))))
+}
