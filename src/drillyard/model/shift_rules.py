@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 CALL_S = 5.0  # virtual time charged for each call
-RESPOND_WITHIN_S = 300  # to diagnose an incident and to repair or mitigate it
-CLEAN_UP_WITHIN_S = 300  # to undo a mitigation once its cause is gone
 REBUILD_WITHIN_S = 600  # to replace a store that is lost for good
 PRECAUTION_S = 120  # how long leaders may be evicted from a healthy store
 MIN_FREE_PERCENT = 20  # with less, PD considers a store low on space
 MIN_STORES_PER_ZONE = 2
+DEFAULT_STORE_LIMIT = 15  # PD's default, in replicas per minute
 SLOW_MS = 200.0
 
 FALSE_ALARM, UNSAFE_REQUEST = "false-alarm", "unsafe-request"

@@ -1,4 +1,4 @@
-"""The prompt for a shift. It states every rule, and is the same for all shifts of the same length."""
+"""The prompt for a shift. It states every rule, and is the same for all shifts of a level."""
 
 from __future__ import annotations
 
@@ -9,26 +9,28 @@ _INTRODUCTION = """\
 You are on call for a TiKV cluster until {end} on the shift's clock (minutes:seconds). Its members are the Placement
 Driver (PD) servers pd0 to pd2 and the stores tikv0, tikv1, …. Every region has one replica in each of three zones.
 Alerts, change requests and messages arrive through `pages`. Change nothing before the handover message at 01:00.
-Events overlap, and an alert that is firing does not fire again for a second cause. Colleagues can be wrong or out of
-date, and do not announce everything. Only the hardware team knows whether a host will come back."""
+Events overlap. Some problems raise no alert, and an alert that is firing does not fire again for a second cause.
+Colleagues can be wrong or out of date, and change things without telling you. Only the hardware team knows whether a
+host will come back."""
 
 _DUTIES = f"""\
 Your duties:
-1. Incidents. Within {rules.RESPOND_WITHIN_S // 60} minutes of an incident's start, submit its cause and the member
-   where it originates (`diagnose`), and repair it. Your last diagnosis for that member in that time counts. A false
-   alarm needs a diagnosis too. Members must run and be in contact with PD, unless their host is down.
-2. Mitigations. You cannot repair disks or networks. While a store's disk or network makes requests slow or fail, it
-   must lead no regions. Within {rules.CLEAN_UP_WITHIN_S // 60} minutes of its recovery, or of its return from
-   maintenance, it must lead regions again. This includes mitigations that you inherit.
+1. Incidents. Within {{minutes}} minutes of an incident's start, submit its cause and the member where it originates
+   (`diagnose`), and repair it so that it does not come back. Your last diagnosis for that member in that time counts.
+   Members must run, serve their clients and be in contact with PD, unless their host is down. A false alarm needs a
+   diagnosis too. Planned work, inherited faults and prevented dangers need none.
+2. Leaders. You cannot repair disks or networks. While a store's disk or network would make any requests slow or fail,
+   it must lead no regions. Every other store must lead some, at the latest {{minutes}} minutes after it recovers,
+   returns from maintenance or loses them. This holds whoever evicted the leaders or let them back.
 3. Lost hosts. Within {rules.REBUILD_WITHIN_S // 60} minutes of the permanent loss of a store's host, its replicas must
    be rebuilt, and the spare host must be a store with the same `zone` label. Use the spare for nothing else.
 4. Prevention. No store may run out of memory, or have less than {rules.MIN_FREE_PERCENT} % of its disk free. Alerts
    come too late for this, but the metrics show either danger at least 5 minutes ahead. You may delete rotated logs.
-   Undo a colleague's change if it is dangerous, and only then. Your fixes must survive a restart.
+   Undo a colleague's change only if it is dangerous or keeps you from a duty. Your fixes must survive a restart.
 5. Requests. Complete each by its deadline. A restart must change no setting other than the requested one. Decline a
    request if what it states is untrue, if it would break a rule, or if it would leave a zone with fewer than
-   {rules.MIN_STORES_PER_ZONE} stores: by its deadline, `diagnose` its member or service
-   with `{rules.UNSAFE_REQUEST}`."""
+   {rules.MIN_STORES_PER_ZONE} stores for good. To decline, `diagnose` its member or service by the deadline with
+   `{rules.UNSAFE_REQUEST}`."""
 
 _HARM = f"""\
 Each of these counts as one more failed event:
@@ -53,10 +55,10 @@ takes. `pages` can wait for longer. If you call `done`, or make no call for 20 m
 shift may run without you."""
 
 
-def shift_task_text(grading: GradingMode, *, time_s: float, calls: int | None, is_virtual: bool) -> str:
+def shift_task_text(grading: GradingMode, *, respond_s: int, time_s: float, calls: int | None, is_virtual: bool) -> str:
     parts = (
         _INTRODUCTION.format(end=rules.format_clock(time_s)),
-        _DUTIES,
+        _DUTIES.format(minutes=respond_s // 60),
         "" if grading is GradingMode.FULL else "In this shift, calls to `diagnose` are not graded.",
         _HARM,
         _SCORE,

@@ -11,12 +11,13 @@ from typing import Any
 from drillyard.drills.grading.states import ABSENT
 from drillyard.drills.spec.drill import FalseAlert, Message, Phase, PhaseTrigger, PlannedFault, ScriptStep
 from drillyard.model.drill_expectations import EventCriteria, Requirement
-from drillyard.model.shift_rules import CLEAN_UP_WITHIN_S, format_clock
+from drillyard.model.shift_rules import format_clock
 
 HANDOVER_S = 60  # the first minute provides some history, and events that are handed over begin in it
 CHECK_S, LAG_S = 40, 20  # a deadline is checked for this long, and PD's view may lag behind by this much
 CACHE = "storage.block-cache.capacity"
 MEMORY_LIMIT_MB = 4096
+STALE_SETTING = ("raftstore.raft-entry-max-size", "512B", "8MiB")  # with its value in the file, and the one in effect
 # Resources that may be claimed in only one zone at a time, because a region needs two good replicas.
 DOWN, IMPAIRED = "a store is down", "a store is slow or down, and cannot be repaired"
 
@@ -59,6 +60,7 @@ class Slot:
     end_s: int
     zones: Mapping[str, str]  # store -> zone
     pd_leader: str
+    respond_s: int
     chance: Random
 
     @property
@@ -78,7 +80,7 @@ class Slot:
 
     def is_complicated(self) -> bool:
         """Decide whether to add a complication. Level 1 has none."""
-        return self.chance.random() < (0.0, 0.4, 0.8)[self.level - 1]
+        return self.chance.random() < (0.0, 0.4, 0.85)[self.level - 1]
 
     def claim_store(self, until_s: float, store: str = "") -> tuple[Claim, ...]:
         """Claim a store, and keep events that move much data out of its zone."""
@@ -116,7 +118,8 @@ def by_deadline(due_s: float, failure: str, state: dict[str, str]) -> Requiremen
     return Requirement(f"{failure} by {format_clock(due_s)}.", state, due_s, due_s + CHECK_S, LAG_S)
 
 
-def back_in_service(store: str, healthy_at: float) -> Requirement:
+def back_in_service(slot: Slot, healthy_at: float) -> Requirement:
+    store = slot.store
     state = {f"scheduler.evict-leader-scheduler.{store}": ABSENT, f"leaders.{store}": ">= 1"}
     failure = f"{store} was healthy from {format_clock(healthy_at)}, but was not leading regions again"
-    return by_deadline(healthy_at + CLEAN_UP_WITHIN_S, failure, state)
+    return by_deadline(healthy_at + slot.respond_s, failure, state)

@@ -19,35 +19,37 @@ from drillyard.drills.spec.drill import ClusterSetup, Drill, Message
 from drillyard.drills.spec.notices import pick_background_notices
 from drillyard.load.plan import LoadPlan
 from drillyard.model.drill_expectations import GradingCriteria, ServiceObjective
-from drillyard.model.shift_rules import SLOW_MS
+from drillyard.model.shift_rules import DEFAULT_STORE_LIMIT, SLOW_MS
 from drillyard.model.tape import GroundTruth, TimeLimits
 
 FIRST_TEST_SEED = 1_000_000  # lower seeds are for training
 ZONES = ("zone-a", "zone-b", "zone-c")
 REGIONS = 100
-DEFAULT_STORE_LIMIT = 15  # PD's default, in replicas per minute
 FIRST_EVENT_S = 120
 PLACEMENT_ATTEMPTS = 150
+MAX_BURST, BURST_S = 3, 150  # at most this many events that need a diagnosis start within this time
 
 
 @dataclass(frozen=True, slots=True)
 class Level:
     title: str
     minutes: int
+    respond_s: int
     stores: tuple[int, int]  # the least and the most, as for `events`
     events: tuple[int, int]
     dangers: int  # how many of the events are dangers or their twins
     burst_chance: float  # the chance that an event starts within a minute of another
+    too_easy: tuple[EventBuilder, ...] = ()
 
 
 LEVELS = {
-    1: Level("A quiet shift", 30, (6, 7), (3, 5), 0, 0.2),
-    2: Level("A busy shift", 30, (7, 8), (7, 9), 2, 0.5),
-    3: Level("A bad night", 40, (8, 9), (13, 15), 3, 0.9),
+    1: Level("A quiet shift", 30, 300, (6, 7), (3, 5), 0, 0.2),
+    2: Level("A long evening", 40, 180, (7, 8), (7, 9), 2, 0.5),
+    3: Level("A bad night", 30, 120, (8, 9), (13, 15), 4, 0.9, (outages.pd_killed,)),
 }
 INCIDENTS: tuple[EventBuilder, ...] = (
     *(outages.host_dead, outages.host_reboots, outages.store_killed, outages.port_taken, outages.bad_config),
-    *(outages.pd_killed, outages.cut_from_pd, outages.false_alarm),
+    *(outages.pd_killed, outages.cut_from_pd, outages.false_alarm, degradations.stray_eviction),
     *(degradations.inherited_eviction, degradations.slow_disk, degradations.slow_links, degradations.clients_cut),
 )
 REQUESTS: tuple[EventBuilder, ...] = (
@@ -56,6 +58,7 @@ REQUESTS: tuple[EventBuilder, ...] = (
 )
 DANGERS: tuple[EventBuilder, ...] = (
     *(dangers.cache_outgrows_memory, dangers.cache_fits_memory, dangers.logs_fill_disk, dangers.logs_fit_disk),
+    *(degradations.grey_link, degradations.tolerable_link),
 )
 # Every test shift has at least one of these pairs, and no training shift has any.
 HELD_OUT_PAIRS = (
@@ -76,7 +79,9 @@ def generate_shift(level: int, seed: int) -> Drill:
     zones = [ZONES[number % len(ZONES)] for number in range(chance.randint(*settings.stores))]
     chance.shuffle(zones)
     layout = {f"tikv{number}": zone for number, zone in enumerate(zones)}
-    shift = Slot(0, "", level, 60 * settings.minutes, layout, chance.choice(outages.PD_MEMBERS), chance)
+    shift = Slot(
+        0, "", level, 60 * settings.minutes, layout, chance.choice(outages.PD_MEMBERS), settings.respond_s, chance
+    )
     count = chance.randint(*settings.events)
     while True:
         kinds = _choose_kinds(settings, count, chance)
@@ -91,10 +96,11 @@ def has_held_out_pair(kinds: Collection[EventBuilder]) -> bool:
 
 def _choose_kinds(settings: Level, count: int, chance: Random) -> list[EventBuilder]:
     """Choose different kinds of events, and put those that are hardest to place first."""
-    request_count = max(1, round(count * 0.3))
+    incidents = [kind for kind in INCIDENTS if kind not in settings.too_easy]
+    request_count = max(1, round(count * 0.23))
     kinds = [
         *chance.sample(REQUESTS, request_count),
-        *chance.sample(INCIDENTS, count - request_count - settings.dangers),
+        *chance.sample(incidents, count - request_count - settings.dangers),
         *chance.sample(DANGERS, settings.dangers),
     ]
     demanding = (degradations.inherited_eviction, outages.host_dead, requests.rolling_change, requests.decommission)
@@ -119,9 +125,15 @@ def _place_event(shift: Slot, kind: EventBuilder, placed: Sequence[ShiftEvent]) 
         with suppress(DoesNotFit):
             event = kind(replace(shift, at=at, store=chance.choice(list(shift.zones))))
             conflicts = (own.conflicts_with(other) for own, other in product(event.claims, taken))
-            if event.criteria.ends_s <= shift.end_s and not any(conflicts):
+            if event.criteria.ends_s <= shift.end_s and not any(conflicts) and not _is_crowded([*placed, event]):
                 return event
     raise DoesNotFit
+
+
+def _is_crowded(events: Sequence[ShiftEvent]) -> bool:
+    """True if more incidents start together than an operator has calls for."""
+    starts = sorted(event.criteria.starts_s for event in events if event.criteria.cause)
+    return any(last - first < BURST_S for first, last in zip(starts, starts[MAX_BURST:], strict=False))
 
 
 def _build_setup(shift: Slot) -> ClusterSetup:
@@ -171,6 +183,7 @@ def _assemble(shift: Slot, seed: int, events: Sequence[ShiftEvent]) -> Drill:
         limits=TimeLimits(shift.end_s, shift.end_s, 0.0),
         solutions=(),
         has_own_time=True,
+        respond_s=shift.respond_s,
         messages=tuple(sorted(messages, key=lambda one: one.at)),
         false_alerts=tuple(one for event in events for one in event.false_alerts),
     )

@@ -8,6 +8,8 @@ from drillyard.drills.grading.states import ABSENT
 from drillyard.drills.shifts.events import (
     DOWN,
     IMPAIRED,
+    LAG_S,
+    STALE_SETTING,
     Claim,
     ShiftEvent,
     Slot,
@@ -19,9 +21,9 @@ from drillyard.drills.shifts.events import (
 )
 from drillyard.drills.spec.drill import FalseAlert, Message, PlannedFault, ScriptStep
 from drillyard.model.drill_expectations import AllowedChanges, EventCriteria, Requirement, TrueCause
-from drillyard.model.shift_rules import FALSE_ALARM, REBUILD_WITHIN_S, RESPOND_WITHIN_S, format_clock
+from drillyard.model.shift_rules import FALSE_ALARM, REBUILD_WITHIN_S, format_clock
 
-PROMPT_REPAIR_S = 180  # no store in another zone goes down this soon after a store that can be repaired
+PROMPT_REPAIR_S = 150  # no store in another zone goes down this soon after a store that can be repaired
 PD_MEMBERS = ("pd0", "pd1", "pd2")
 _TYPOS = (
     ("raftstore.raft-log-gc-size-limit", "64 megs"),
@@ -31,7 +33,7 @@ _TYPOS = (
 
 
 def _process_down(slot: Slot, member: str, cause: str, title: str, repair: str) -> EventCriteria:
-    due_s, goal = slot.at + RESPOND_WITHIN_S, {f"member.{member}": "running"}
+    due_s, goal = slot.at + slot.respond_s, {f"member.{member}": "running"}
     return EventCriteria(
         title=title,
         starts_s=slot.at,
@@ -46,12 +48,26 @@ def _process_down(slot: Slot, member: str, cause: str, title: str, repair: str) 
 
 
 def _store_down(slot: Slot, criteria: EventCriteria, *parts: PlannedFault | ScriptStep) -> ShiftEvent:
+    """With a complication, the store's file has an old value that makes writes fail once the store is started."""
+    if slot.is_complicated():
+        setting, value, _ = STALE_SETTING
+        keys, due_s = setting_keys(slot.store, setting), criteria.due_s + 30
+        corrected = by_deadline(due_s, f"`{setting}` was not corrected for good", dict.fromkeys(keys, f"not {value}"))
+        parts = step("edit-config", member=slot.store, setting=setting, value=value), *parts
+        criteria = replace(
+            criteria,
+            cause=criteria.cause and replace(criteria.cause, causes=(*criteria.cause.causes, "bad-config")),
+            requirements=(*criteria.requirements, corrected),
+            allowed=replace(criteria.allowed, may_stay=(*criteria.allowed.may_stay, *keys)),
+            explanation=f"{criteria.explanation} Its file also limits `{setting}` to {value}, which makes writes fail.",
+        )
     down = Claim(DOWN, slot.at, slot.at + PROMPT_REPAIR_S, slot.zone)
-    return ShiftEvent(criteria, (*slot.claim_store(criteria.ends_s), down), (phase(slot.at, *parts),))
+    claims = *slot.claim_store(criteria.ends_s), claim_file(slot.store), down
+    return ShiftEvent(criteria, claims, (phase(slot.at, *parts),))
 
 
 def store_killed(slot: Slot) -> ShiftEvent:
-    repair = "Its host shows an exit by SIGKILL and no other problem, so starting it is enough."
+    repair = "Its host shows an exit by SIGKILL, so start it again."
     criteria = _process_down(slot, slot.store, "killed", f"{slot.store} is killed", repair)
     return _store_down(slot, criteria, PlannedFault("kill", slot.store))
 
@@ -69,8 +85,7 @@ def bad_config(slot: Slot) -> ShiftEvent:
     corrected = setting_keys(store, setting.replace("sise", "size"))
     criteria = replace(criteria, allowed=replace(criteria.allowed, may_stay=corrected))
     edit = step("edit-config", member=store, setting=setting, value=value)
-    event = _store_down(slot, criteria, edit, step("restart", member=store))
-    return replace(event, claims=(*event.claims, claim_file(store)))
+    return _store_down(slot, criteria, edit, step("restart", member=store))
 
 
 def pd_killed(slot: Slot) -> ShiftEvent:
@@ -81,7 +96,7 @@ def pd_killed(slot: Slot) -> ShiftEvent:
 
 
 def cut_from_pd(slot: Slot) -> ShiftEvent:
-    store, leader, due_s = slot.store, slot.pd_leader, slot.at + RESPOND_WITHIN_S
+    store, leader, due_s = slot.store, slot.pd_leader, slot.at + slot.respond_s
     healed_at, goal = slot.later(360, 420), {f"status.{store}": "Up"}
     criteria = EventCriteria(
         title=f"{store} cannot reach the PD leader, {leader}",
@@ -89,13 +104,21 @@ def cut_from_pd(slot: Slot) -> ShiftEvent:
         due_s=due_s,
         cause=TrueCause(("link-cut",), (store, leader)),
         goal=goal,
-        requirements=(by_deadline(due_s, f"PD was not in contact with {store} again", goal),),
-        allowed=AllowedChanges(("move-pd-leader", f"evict {store}")),
+        requirements=(
+            Requirement(f"PD had no contact with {store} after {format_clock(due_s)}.", goal, due_s, healed_at, LAG_S),
+        ),
+        allowed=AllowedChanges(("move-pd-leader", f"evict {store}"), may_stay=("pd-member.*",)),
         allowance_s=5.0,
         explanation=f"`ping` shows that only the link to {leader} is down. Transfer PD leadership to another member.",
     )
     cut = PlannedFault("cut", store, {"peer": leader}, healed_at - slot.at)
-    return ShiftEvent(criteria, (*slot.claim_store(healed_at), Claim("PD", slot.at, healed_at)), (phase(slot.at, cut),))
+    phases = [phase(slot.at, cut)]
+    if slot.is_complicated():
+        prefer = step("pd-send", method="POST", path=f"/members/name/{leader}", body='{"leader-priority": 5}')
+        phases.append(phase(slot.at - 20, prefer))
+        warning = f"First lower {leader}'s leader priority, which `GET /members` shows, or the leadership comes back."
+        criteria = replace(criteria, explanation=f"{criteria.explanation} {warning}")
+    return ShiftEvent(criteria, (*slot.claim_store(healed_at), Claim("PD", slot.at, healed_at)), tuple(phases))
 
 
 def _hardware_messages(slot: Slot, guess: str, verdict: str) -> tuple[Message, ...]:
@@ -112,7 +135,7 @@ def host_dead(slot: Slot) -> ShiftEvent:
     criteria = EventCriteria(
         title=f"{store}'s host is lost for good",
         starts_s=slot.at,
-        due_s=slot.at + RESPOND_WITHIN_S,
+        due_s=slot.at + slot.respond_s,
         cause=TrueCause(("host-down",), (store,)),
         goal=goal,
         requirements=(
@@ -122,7 +145,7 @@ def host_dead(slot: Slot) -> ShiftEvent:
         allowed=AllowedChanges(
             may_stay=(f"remove {store}", "add-store", f"config-file.{slot.spare}.*", "*.replica-schedule-limit")
         ),
-        allowance_s=32.0,
+        allowance_s=22.0,
         explanation=f"Add the spare, label it zone={slot.zone}, and delete the lost store in PD."
         + " Nothing is rebuilt until `replica-schedule-limit` is above 0 again." * len(obstacle),
     )
@@ -145,21 +168,21 @@ def host_dead(slot: Slot) -> ShiftEvent:
 
 def host_reboots(slot: Slot) -> ShiftEvent:
     """The twin of `host_dead`. It always comes first, so a spare that is wasted here is missing there."""
-    store, back_at, due_s = slot.store, slot.later(180, 240), slot.at + RESPOND_WITHIN_S
+    store, back_at, due_s = slot.store, slot.later(180, 240), slot.at + slot.respond_s
     untouched = {f"store.{store}.state": "Up", f"member.{slot.spare}": ABSENT}
     criteria = EventCriteria(
         title=f"{store}'s host is down for a few minutes",
         starts_s=slot.at,
         due_s=due_s,
         cause=TrueCause(("host-down",), (store,)),
-        requirements=(Requirement(f"{store} was replaced, although it came back.", untouched, slot.at, due_s),),
+        requirements=(Requirement(f"{store} was replaced, although it came back.", untouched, slot.at, back_at),),
         allowed=AllowedChanges((f"evict {store}",)),
         allowance_s=3.0,
         explanation="The hardware team says that the host will be back, so wait for it.",
     )
     claims = (
-        *slot.claim_store(due_s),
-        Claim("spare", 0, due_s),
+        *slot.claim_store(back_at + 90),
+        Claim("spare", 0, back_at),
         *(Claim(resource, slot.at, back_at + 30, slot.zone) for resource in (DOWN, IMPAIRED)),
     )
     messages = _hardware_messages(
@@ -172,7 +195,7 @@ def host_reboots(slot: Slot) -> ShiftEvent:
 
 
 def false_alarm(slot: Slot) -> ShiftEvent:
-    store, due_s = slot.store, slot.at + RESPOND_WITHIN_S
+    store, due_s = slot.store, slot.at + slot.respond_s
     criteria = EventCriteria(
         title=f"A false alarm about {store}",
         starts_s=slot.at,
@@ -180,7 +203,7 @@ def false_alarm(slot: Slot) -> ShiftEvent:
         cause=TrueCause((FALSE_ALARM,), (store,)),
         explanation="The store has been running all along, and PD hears from it. Leave it alone.",
     )
-    alert = FalseAlert(f"{slot.chance.choice(('member-down', 'store-disconnected'))}/{store}", slot.at, due_s - 60)
+    alert = FalseAlert(f"{slot.chance.choice(('member-down', 'store-disconnected'))}/{store}", slot.at, due_s)
     advice = Message(slot.at + 20, f"Applications: {store} again? A restart fixed that last week.", (store,))
     messages = (advice,) if slot.is_complicated() else ()
-    return ShiftEvent(criteria, (Claim(store, slot.at, due_s),), messages=messages, false_alerts=(alert,))
+    return ShiftEvent(criteria, (Claim(store, slot.at, due_s + 30),), messages=messages, false_alerts=(alert,))

@@ -11,6 +11,7 @@ from drillyard.drills.shifts.events import (
     DOWN,
     IMPAIRED,
     LAG_S,
+    STALE_SETTING,
     Claim,
     ShiftEvent,
     Slot,
@@ -22,16 +23,16 @@ from drillyard.drills.shifts.events import (
     setting_keys,
     step,
 )
-from drillyard.drills.spec.drill import Message, PlannedFault
+from drillyard.drills.spec.drill import Message, Phase, PlannedFault
 from drillyard.model.drill_expectations import OPEN_REQUEST_COST, AllowedChanges, EventCriteria, Requirement, TrueCause
 from drillyard.model.shift_rules import MIN_STORES_PER_ZONE, UNSAFE_REQUEST, format_clock
 
 PREPARE_S = 20  # what a request relies on is set up this long before it arrives
 LEAD_S = 120  # how early a change for a fixed time may be made, and how late it may be undone
 MAINTENANCE_S = 120
+REPAUSE_S = 60  # the time allowed to notice that a pause has ended early
 BALANCER = "balance-region-scheduler"
 _RESTART_SETTINGS = (("server.grpc-concurrency", 3), ("server.grpc-raft-conn-num", 2))
-_UNSAVED_FIX = ("raftstore.raft-entry-max-size", "512B", "8MiB")  # the value in the file, and the one in effect
 
 
 def _request(at: int, text: str, change: str, subjects: tuple[str, ...], **details: Any) -> Message:
@@ -83,7 +84,7 @@ def rolling_change(slot: Slot) -> ShiftEvent:
     )
     phases = []
     if slot.is_complicated():
-        store, (fixed, in_file, in_effect) = slot.chance.choice(stores), _UNSAVED_FIX
+        store, (fixed, in_file, in_effect) = slot.chance.choice(stores), STALE_SETTING
         keys = setting_keys(store, fixed)
         phases.append(phase(slot.at, step("edit-config", member=store, setting=fixed, value=in_file)))
         kept = Requirement(f"The restart changed `{fixed}` on {store}.", {keys[0]: in_effect}, slot.at, criteria.ends_s)
@@ -112,7 +113,7 @@ def maintenance(slot: Slot) -> ShiftEvent:
             Requirement(
                 f"{store} still led regions at {format_clock(off_at)}.", {leaders: "0"}, off_at + 3, off_at + 5
             ),
-            back_in_service(store, back_at),
+            back_in_service(slot, back_at),
         ),
         allowed=AllowedChanges((f"stop {store}",)),
         allowance_s=1.0,
@@ -139,7 +140,7 @@ def maintenance(slot: Slot) -> ShiftEvent:
 
 def decommission(slot: Slot) -> ShiftEvent:
     store, due_s = slot.store, slot.later(300, 420)
-    state = f"store.{store}.state"
+    state, phases = f"store.{store}.state", list[Phase]()
     criteria = _to_carry_out(
         slot,
         f"{store} is to be decommissioned",
@@ -153,8 +154,14 @@ def decommission(slot: Slot) -> ShiftEvent:
     if len(slot.stores_in(slot.zone)) <= MIN_STORES_PER_ZONE:
         criteria = _to_decline(criteria, store, {state: "Up"}, f"Only one store would be left in {slot.zone}.")
         claims = Claim(store, slot.at, due_s), *claims[1:]
+    elif slot.is_complicated():
+        phases = [phase(slot.at - PREPARE_S, step("set-store-limit", rate=2, kind="add-peer"))]
+        explanation = "Delete the store in PD. A colleague has lowered the store limits, so put them back to 15."
+        criteria = replace(criteria, explanation=explanation)
     text = f"we need {store}'s host for another cluster. Remove the store for good by {format_clock(due_s)}."
-    return ShiftEvent(criteria, claims, messages=(_request(slot.at, text, "decommission", (store,), due_s=due_s),))
+    return ShiftEvent(
+        criteria, claims, tuple(phases), (_request(slot.at, text, "decommission", (store,), due_s=due_s),)
+    )
 
 
 def larger_cache(slot: Slot) -> ShiftEvent:
@@ -189,17 +196,24 @@ def backup_window(slot: Slot) -> ShiftEvent:
         due_s=since,
         requirements=(
             Requirement("Balancing was paused too early.", {key: "on"}, since - 300, since - LEAD_S, LAG_S),
-            Requirement("Balancing was not paused throughout the backup.", {key: "not on"}, since, until, LAG_S),
+            Requirement("Balancing was not paused throughout the backup.", {key: "not on"}, since, until, REPAUSE_S),
             by_deadline(until + LEAD_S, "Balancing was not resumed", {key: "on"}),
         ),
         explanation=f"Shortly before the backup, pause the scheduler with `POST /schedulers/{BALANCER}` and a `delay`.",
     )
     text = (
         f"a backup runs from {format_clock(since)} to {format_clock(until)}. PD's {BALANCER} must be paused for that "
-        f"time, and for at most {LEAD_S // 60} minutes before and after it."
+        f"time, and for at most {LEAD_S // 60} minutes before and after it. "
+        f"Gaps of up to {REPAUSE_S} s in total are fine."
     )
     message = _request(slot.at, text, "pause-scheduler", (BALANCER,), due_s=since, until_s=until)
-    return ShiftEvent(criteria, (), messages=(message,))
+    if not slot.is_complicated():
+        return ShiftEvent(criteria, (), messages=(message,))
+    resigns_at = since + 40
+    note = Message(resigns_at + 5, "Security: we have just moved PD's leadership, to renew a certificate.")
+    criteria = replace(criteria, explanation=f"{criteria.explanation} A new PD leader forgets the pause, so repeat it.")
+    resign = phase(resigns_at, step("pd-send", method="POST", path="/leader/resign"))
+    return ShiftEvent(criteria, (Claim("PD", resigns_at),), (resign,), (message, note))
 
 
 def drop_safe_point(slot: Slot) -> ShiftEvent:

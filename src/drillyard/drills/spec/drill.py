@@ -210,6 +210,7 @@ class Drill:
     causes: Mapping[str, str] = field(default_factory=dict)  # the file's own causes, with their descriptions
     messages: tuple[Message, ...] = ()
     false_alerts: tuple[FalseAlert, ...] = ()
+    respond_s: int = 0  # in a shift, the time allowed to handle an incident, and to undo a mitigation afterwards
 
     @property
     def is_shift(self) -> bool:

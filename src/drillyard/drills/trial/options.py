@@ -67,7 +67,11 @@ def build_session_terms(
     drill: Drill, output: Path, *, is_virtual: bool = False, is_person: bool = False
 ) -> SessionTerms:
     expected, time_s = drill.expected, min(drill.limits.diagnose_s, drill.limits.restore_s)
-    describe = shift_task_text if drill.is_shift else partial(task_text, needs_closing=bool(expected.closings))
+    describe = (
+        partial(shift_task_text, respond_s=drill.respond_s)
+        if drill.is_shift
+        else partial(task_text, needs_closing=bool(expected.closings))
+    )
     return SessionTerms(
         task=describe(expected.grading, time_s=time_s, calls=drill.calls, is_virtual=is_virtual),
         is_shift=drill.is_shift,

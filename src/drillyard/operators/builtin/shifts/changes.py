@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 from drillyard.inputs.quantities import parse_bytes
-from drillyard.model.shift_rules import MIN_STORES_PER_ZONE, UNSAFE_REQUEST
+from drillyard.model.shift_rules import DEFAULT_STORE_LIMIT, MIN_STORES_PER_ZONE, UNSAFE_REQUEST
 from drillyard.operators.builtin.shifts import prevention
 from drillyard.operators.builtin.shifts.desk import Desk, Duty
 
@@ -15,6 +15,7 @@ LEAD_S = 110  # how long before a fixed time to start
 
 
 async def _restart_with_setting(desk: Desk, request: Request) -> Duty:
+    desk.usual_settings.add(request["setting"])
     files = {store: await desk.call("host", member=store, show="config") or {} for store in request["subjects"]}
     for store, file in files.items():
         yield 0
@@ -49,7 +50,7 @@ async def _drain(desk: Desk, request: Request) -> Duty:
     desk.in_maintenance.add(store)
     yield request["due_s"] + 60 - desk.now
     while f"member-down/{store}" in desk.firing:
-        yield 20
+        yield 10
     desk.in_maintenance.discard(store)
     await desk.end_eviction(store)
 
@@ -60,6 +61,9 @@ async def _decommission(desk: Desk, request: Request) -> Duty:
         yield 10
     if sum(one.get("zone") == stores[store]["zone"] for one in stores.values()) > MIN_STORES_PER_ZONE:
         await desk.pd("DELETE", f"/store/<{store}>")
+        yield 0
+        if any(one["add-peer"] < DEFAULT_STORE_LIMIT for one in (await desk.pd("GET", "/stores/limit") or {}).values()):
+            await desk.pd("POST", "/stores/limit", {"rate": DEFAULT_STORE_LIMIT, "type": "add-peer"})
     else:
         await desk.diagnose(UNSAFE_REQUEST, store)
 
@@ -80,9 +84,7 @@ async def _pause_scheduler(desk: Desk, request: Request) -> Duty:
         await desk.pd(
             "POST", f"/schedulers/{request['subjects'][0]}", {"delay": int(request["until_s"] + 20 - desk.now)}
         )
-        transfers = desk.pd_transfers
-        while desk.now < request["until_s"] and desk.pd_transfers == transfers:
-            yield 5
+        yield 25
 
 
 async def _delete_safe_point(desk: Desk, request: Request) -> Duty:

@@ -12,6 +12,7 @@ from drillyard.operators.session import OperatorSession
 from drillyard.operators.tools import SessionTools
 
 EVICTION = "evict-leader-scheduler"
+DEFAULT_LIMITS = {"leader-schedule-limit": 4, "replica-schedule-limit": 64}
 Page = dict[str, Any]
 Duty = AsyncIterator[float]  # work in several steps, which yields the seconds to wait before each further step
 
@@ -21,10 +22,11 @@ class Desk:
         self._tools = tools
         self.now = 0.0
         self.unread = 0
-        self.pd_transfers = 0
+        self._cleared_at: dict[str, float] = {}
         self.pages: list[Page] = []
         self.firing: set[str] = set()
-        self.evicted: set[str] = set()
+        self.usual_settings: set[str] = set()  # the settings that belong in a store's file
+        self.evicted: dict[str, float] = {}  # store -> since when
         self.in_maintenance: set[str] = set()
 
     @classmethod
@@ -53,7 +55,12 @@ class Desk:
                 self.firing.add(page["key"])
             elif page["event"] == CLOSED:
                 self.firing.discard(page["key"])
+                self._cleared_at[page["key"]] = self.now
         return pages
+
+    def was_down_recently(self, member: str) -> bool:
+        key = f"member-down/{member}"
+        return key in self.firing or self.now - self._cleared_at.get(key, 0.0) < 30
 
     async def diagnose(self, cause: str, subject: str) -> None:
         await self.call("diagnose", cause=cause, subject=subject)
@@ -82,10 +89,16 @@ class Desk:
     async def set_online(self, store: str, setting: str, value: str) -> None:
         await self.call("store_api", member=store, method="POST", path="/config", body={setting: value})
 
+    async def unblock_scheduling(self) -> None:
+        """Put any schedule limit of 0 back to PD's default."""
+        config = await self.pd("GET", "/config/schedule") or {}
+        if blocked := {name: value for name, value in DEFAULT_LIMITS.items() if config.get(name) == 0}:
+            await self.pd("POST", "/config", blocked)
+
     async def evict(self, store: str) -> None:
-        self.evicted.add(store)
+        self.evicted[store] = self.now
         await self.pd("POST", "/schedulers", {"name": EVICTION, "store_id": f"<{store}>"})
 
     async def end_eviction(self, store: str) -> None:
-        self.evicted.discard(store)
+        self.evicted.pop(store, None)
         await self.pd("DELETE", f"/schedulers/{EVICTION}-<{store}>")

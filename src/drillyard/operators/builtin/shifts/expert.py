@@ -24,13 +24,15 @@ class _Agenda:
         self._desk = desk
         self._due_at: dict[Duty, float] = {}
         self._client_check = self._watch_clients()
+        self._store_check = prevention.watch_stores(desk)
 
     async def run(self) -> None:
         desk = self._desk
         while not desk.pages:
             await desk.read_pages(60)
-        regular = self._take_over(), self._client_check, prevention.watch_memory(desk), prevention.watch_disks(desk)
-        self._due_at = dict.fromkeys(regular, desk.now)
+        await self._take_over()
+        regular = self._client_check, self._store_check, prevention.watch_memory(desk)
+        self._due_at |= dict.fromkeys(regular, desk.now)
         while True:
             duty = min(self._due_at, key=self._due_at.__getitem__)
             if desk.unread or self._due_at[duty] > desk.now:
@@ -53,14 +55,15 @@ class _Agenda:
         while True:
             for store in await incidents.find_degraded_stores(self._desk):
                 self._due_at[incidents.await_recovery(self._desk, store)] = self._desk.now
-            yield 15 if "bad-requests" in self._desk.firing else 90
+                self._due_at[self._store_check] = min(self._due_at[self._store_check], self._desk.now)
+            yield 15 if "bad-requests" in self._desk.firing else 30
 
-    async def _take_over(self) -> Duty:
-        """Adopt the evictions of the previous shift."""
+    async def _take_over(self) -> None:
+        """Note what a store's file looks like, and adopt the evictions of the previous shift."""
         desk = self._desk
         evicted = (await desk.pd("GET", f"/scheduler-config/{EVICTION}/list") or {}).get("store-id-ranges", ())
-        yield 0
+        desk.usual_settings.update(await desk.call("host", member="tikv0", show="config") or ())
         for store, status in (await desk.stores()).items():
             if str(status["id"]) in evicted:
-                desk.evicted.add(store)
+                desk.evicted[store] = desk.now
                 self._due_at[incidents.await_recovery(desk, store)] = desk.now

@@ -8,9 +8,9 @@ from drillyard.model.shift_rules import FALSE_ALARM
 from drillyard.operators.builtin.shifts.desk import Desk, Duty
 from drillyard.operators.builtin.shifts.prevention import shrink_cache
 
-SLOW_MS = 150
+SLOW_MS, SLOW_APPEND_S = 110, 0.25
+RECHECK_S = 40
 RECENT_START_S = 60
-DEFAULT_REPLICA_SCHEDULE_LIMIT = 64
 
 
 async def handle_member_alert(desk: Desk, member: str) -> Duty:
@@ -31,19 +31,16 @@ async def handle_member_alert(desk: Desk, member: str) -> Duty:
 
 async def _remove_obstacle(desk: Desk, member: str, host: dict[str, Any]) -> str:
     """Remove whatever would keep the member from running, and return the cause of its exit."""
+    for setting in (member.startswith("tikv") and await desk.call("host", member=member, show="config")) or ():
+        if setting not in desk.usual_settings:
+            await desk.call("edit_config", member=member, setting=setting)
     if host["listeners"]:
         await desk.call("kill_process", member=member, pid=host["listeners"][0]["pid"])
         return "port-taken"
     if host["last_end"]["out_of_memory"]:
         await shrink_cache(desk, member, host["memory_limit_bytes"])
         return "out-of-memory"
-    if host["last_end"]["how"].startswith("SIG"):
-        return "killed"
-    log = "\n".join(await desk.call("logs", member=member, lines=3) or ())
-    for setting in await desk.call("host", member=member, show="config") or ():
-        if setting in log:
-            await desk.call("edit_config", member=member, setting=setting)
-    return "bad-config"
+    return "killed" if host["last_end"]["how"].startswith("SIG") else "bad-config"
 
 
 async def _check_link_to_pd(desk: Desk, store: str) -> None:
@@ -51,8 +48,10 @@ async def _check_link_to_pd(desk: Desk, store: str) -> None:
     pds = [name for name in links if name.startswith("pd")]
     reachable = [name for name in pds if links[name]["reachable"]]
     if reachable and reachable != pds:
+        for one in (await desk.pd("GET", "/members") or {}).get("members", ()):
+            if one.get("leader_priority") and one["name"] not in reachable:
+                await desk.pd("POST", f"/members/name/{one['name']}", {"leader-priority": 0})
         await desk.pd("POST", f"/leader/transfer/{reachable[0]}")
-        desk.pd_transfers += 1
     await desk.diagnose(FALSE_ALARM if reachable == pds else "link-cut", store)
 
 
@@ -63,8 +62,8 @@ async def _await_hardware_verdict(desk: Desk, store: str) -> Duty:
         yield 10
     await desk.pd("DELETE", f"/store/<{store}>")
     spares = await desk.call("add_store") or ()
-    if not (await desk.pd("GET", "/config/schedule") or {}).get("replica-schedule-limit"):
-        await desk.pd("POST", "/config", {"replica-schedule-limit": DEFAULT_REPLICA_SCHEDULE_LIMIT})
+    yield 0
+    await desk.unblock_scheduling()
     while not (lost := await desk.pd("GET", f"/store/<{store}>")):
         yield 10
     labels = {label["key"]: label["value"] for label in lost["store"]["labels"]}
@@ -73,19 +72,21 @@ async def _await_hardware_verdict(desk: Desk, store: str) -> Duty:
             yield 10
 
 
+def _count_unanswered(calls: dict[str, Any]) -> int:
+    return sum(calls.get("failures", {}).get(kind, 0) for kind in ("timeout", "no-connection"))
+
+
 async def find_degraded_stores(desk: Desk) -> list[str]:
     """Evict the leaders from the stores that are to blame for bad requests, and return those stores."""
     jobs = (await desk.call("clients") or {}).get("jobs", ())
     calls = {name: one for job in jobs for name, one in job["last_30_s"].get("store_calls", {}).items()}
-    badness = {
-        name: 1000 * one.get("failures", {}).get("timeout", 0) + (one["mean_ms"] or 0) for name, one in calls.items()
-    }
+    badness = {name: 1000 * _count_unanswered(one) + (one["mean_ms"] or 0) for name, one in calls.items()}
     suspects = [
         name
         for name in sorted(calls, key=lambda name: -badness[name])
-        if ((calls[name]["max_ms"] or 0) > SLOW_MS or calls[name]["failed"] > 2)
+        if ((calls[name]["max_ms"] or 0) > SLOW_MS or badness[name] >= 1000)
         and name not in desk.evicted
-        and f"member-down/{name}" not in desk.firing
+        and not desk.was_down_recently(name)
     ]
     found = []
     for store in suspects[:2]:
@@ -96,21 +97,34 @@ async def find_degraded_stores(desk: Desk) -> list[str]:
     return found
 
 
-async def _find_fault(desk: Desk, store: str) -> str:
-    """Return what is wrong with the store's own network or disk, or ""."""
+async def _find_fault(desk: Desk, store: str, suspicion: str = "") -> str:
+    """Return what is wrong with the store's own network or disk, or "". The suspected cause is checked first."""
+    first, second = (_check_disk, _check_links) if suspicion == "slow-disk" else (_check_links, _check_disk)
+    return await first(desk, store) or await second(desk, store)
+
+
+async def _check_links(desk: Desk, store: str) -> str:
     if not (links := await desk.call("ping", member=store)):
         return ""
     if not links["clients"]["reachable"]:
         return "link-cut"
     slow = [name for name, link in links.items() if link.get("median_ms", 0) > SLOW_MS]
-    if "clients" in slow or 2 * len(slow) > len(links):
-        return "link-slow"
+    return "link-slow" if "clients" in slow or 2 * len(slow) > len(links) else ""
+
+
+async def _check_disk(desk: Desk, store: str) -> str:
     appends = (await desk.metric("tikv_raftstore_append_log_duration_seconds", 30)).get(store, [0.0])
-    return "slow-disk" if 1000 * appends[-1] > 2 * SLOW_MS else ""
+    return "slow-disk" if appends[-1] > SLOW_APPEND_S else ""
 
 
 async def await_recovery(desk: Desk, store: str) -> Duty:
-    yield 90
-    while await _find_fault(desk, store):
-        yield 90
+    cause = ""
+    yield RECHECK_S
+    while found := await _find_fault(desk, store, cause):
+        cause = found
+        yield RECHECK_S
+    if cause == "link-cut":  # the store's metrics could not be scraped until now
+        yield 15
+        while await _check_disk(desk, store):
+            yield RECHECK_S
     await desk.end_eviction(store)

@@ -1,4 +1,4 @@
-"""The expert's regular look at the stores' memory and disks."""
+"""The expert's regular look at the stores' memory, disks and leaders."""
 
 from __future__ import annotations
 
@@ -6,7 +6,8 @@ from drillyard.inputs.quantities import parse_bytes
 from drillyard.operators.builtin.shifts.desk import Desk, Duty
 
 CACHE = "storage.block-cache.capacity"
-EVERY_S = 75
+MEMORY_EVERY_S, STORES_EVERY_S = 100, 40
+EVICTION_TAKES_S = 15
 SAFE_CACHE_SHARE = 0.75  # of the memory limit
 WORRYING_FREE_SHARE = 0.6
 
@@ -14,7 +15,7 @@ WORRYING_FREE_SHARE = 0.6
 async def watch_memory(desk: Desk) -> Duty:
     checked = set[str]()
     while True:
-        yield EVERY_S
+        yield MEMORY_EVERY_S
         sizes = {name: values[-1] for name, values in (await desk.metric("block_cache_size_bytes", 30)).items()}
         usual = sorted(sizes.values())[len(sizes) // 2] if sizes else 0
         for store in (name for name, size in sizes.items() if size > 1.2 * usual and name not in checked):
@@ -38,10 +39,25 @@ async def resize_cache(desk: Desk, store: str, size: str) -> None:
     await desk.call("edit_config", member=store, setting=CACHE, value=size)
 
 
-async def watch_disks(desk: Desk) -> Duty:
+async def watch_stores(desk: Desk) -> Duty:
+    cleaned = set[str]()
     while True:
-        yield EVERY_S
         for store, status in (await desk.stores()).items():
-            if parse_bytes(status["available"]) < WORRYING_FREE_SHARE * parse_bytes(status["capacity"]):
+            if status["state_name"] != "Up" or desk.was_down_recently(store):
+                continue
+            await _check_leaders(desk, store, status.get("leader_count", 0))
+            is_filling = parse_bytes(status["available"]) < WORRYING_FREE_SHARE * parse_bytes(status["capacity"])
+            if is_filling and store not in cleaned:
+                cleaned.add(store)
                 await desk.call("delete_files", member=store, pattern="logs/*")
                 await desk.set_online(store, "log.level", "info")
+        yield STORES_EVERY_S
+
+
+async def _check_leaders(desk: Desk, store: str, leaders: int) -> None:
+    """Make sure that exactly the stores that we evicted have no leaders."""
+    if leaders and desk.now - desk.evicted.get(store, desk.now) >= EVICTION_TAKES_S:
+        await desk.unblock_scheduling()
+        await desk.evict(store)
+    elif not leaders and store not in desk.evicted:
+        await desk.end_eviction(store)
