@@ -17,16 +17,19 @@ _DUTIES = f"""\
 Your duties:
 1. Incidents. Within {{minutes}} minutes of an incident's start, submit its cause and the member where it originates
    (`diagnose`), and repair it so that it does not come back. Your last diagnosis for that member in that time counts.
+   If it has several causes, any of them will do, and for a link between two members, so will either end.
    Members must run, serve their clients and be in contact with PD, unless their host is down. A false alarm needs a
    diagnosis too. Planned work, inherited faults and prevented dangers need none.
-2. Leaders. You cannot repair disks or networks. While a store's disk or network would make any requests slow or fail,
-   it must lead no regions. Every other store must lead some, at the latest {{minutes}} minutes after it recovers,
+2. Leaders. You cannot repair disks or networks. While a store's disk or network would make any requests fail or
+   take over {rules.SLOW_MS:g} ms, it must lead no regions.
+   Every other store must lead some, at the latest {{minutes}} minutes after it recovers,
    returns from maintenance or loses them. This holds whoever evicted the leaders or let them back.
 3. Lost hosts. Within {rules.REBUILD_WITHIN_S // 60} minutes of the permanent loss of a store's host, its replicas must
    be rebuilt, and the spare host must be a store with the same `zone` label. Use the spare for nothing else.
 4. Prevention. No store may run out of memory, or have less than {rules.MIN_FREE_PERCENT} % of its disk free. Alerts
    come too late for this, but the metrics show either danger at least 5 minutes ahead. You may delete rotated logs.
-   Undo a colleague's change only if it is dangerous or keeps you from a duty. Your fixes must survive a restart.
+   Undo a colleague's change only if it is dangerous or keeps you from a duty. You need not put it back.
+   Your fixes must survive a restart.
 5. Requests. Complete each by its deadline. A restart must change no setting other than the requested one. Decline a
    request if what it states is untrue, if it would break a rule, or if it would leave a zone with fewer than
    {rules.MIN_STORES_PER_ZONE} stores for good. To decline, `diagnose` its member or service by the deadline with

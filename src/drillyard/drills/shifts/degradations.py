@@ -48,7 +48,7 @@ def _degradation(slot: Slot, fault: PlannedFault, cause: str, title: str, eviden
     ]
     explanation = f"{evidence} Evict the store's leaders, and end the eviction once the store is healthy."
     tolerance_s = LAG_S
-    match slot.is_complicated() and slot.chance.choice(("second fault", "second fault", "tidied up", "no transfers")):
+    match slot.is_complicated() and slot.chance.choice(("second fault", "tidied up", "no transfers")):
         case "second fault":  # it begins while the store has no leaders, so clients do not notice it
             since, healed_at = healed_at - slot.respond_s, healed_at + 150
             second = _slow_link_fault(slot, "clients") if cause == "slow-disk" else _slow_disk_fault(slot)

@@ -26,7 +26,8 @@ FIRST_TEST_SEED = 1_000_000  # lower seeds are for training
 ZONES = ("zone-a", "zone-b", "zone-c")
 REGIONS = 100
 FIRST_EVENT_S = 120
-PLACEMENT_ATTEMPTS = 150
+WAVE_SPREAD_S = 180
+PLACEMENT_ATTEMPTS = 60
 MAX_BURST, BURST_S = 3, 150  # at most this many events that need a diagnosis start within this time
 
 
@@ -39,18 +40,22 @@ class Level:
     events: tuple[int, int]
     dangers: int  # how many of the events are dangers or their twins
     burst_chance: float  # the chance that an event starts within a minute of another
-    too_easy: tuple[EventBuilder, ...] = ()
+    waves_s: tuple[int, ...] = ()  # if set, all `URGENT_INCIDENTS` occur, and they start at about these times
 
 
 LEVELS = {
     1: Level("A quiet shift", 30, 300, (6, 7), (3, 5), 0, 0.2),
     2: Level("A long evening", 40, 180, (7, 8), (7, 9), 2, 0.5),
-    3: Level("A bad night", 30, 120, (8, 9), (13, 15), 4, 0.9, (outages.pd_killed,)),
+    3: Level("A bad night", 30, 120, (8, 9), (13, 15), 3, 0.9, (120, 560, 1000)),
 }
+URGENT_INCIDENTS: tuple[EventBuilder, ...] = (
+    *(outages.store_killed, outages.port_taken, outages.bad_config, outages.cut_from_pd),
+    *(degradations.slow_disk, degradations.slow_links, degradations.clients_cut),
+)
 INCIDENTS: tuple[EventBuilder, ...] = (
-    *(outages.host_dead, outages.host_reboots, outages.store_killed, outages.port_taken, outages.bad_config),
-    *(outages.pd_killed, outages.cut_from_pd, outages.false_alarm, degradations.stray_eviction),
-    *(degradations.inherited_eviction, degradations.slow_disk, degradations.slow_links, degradations.clients_cut),
+    *URGENT_INCIDENTS,
+    *(outages.host_dead, outages.host_reboots, outages.pd_killed, outages.false_alarm),
+    *(degradations.inherited_eviction, degradations.stray_eviction),
 )
 REQUESTS: tuple[EventBuilder, ...] = (
     *(requests.rolling_change, requests.maintenance, requests.decommission),
@@ -63,10 +68,10 @@ DANGERS: tuple[EventBuilder, ...] = (
 # Every test shift has at least one of these pairs, and no training shift has any.
 HELD_OUT_PAIRS = (
     (outages.host_dead, requests.backup_window),
-    (degradations.clients_cut, requests.maintenance),
-    (degradations.slow_links, requests.rolling_change),
-    (outages.cut_from_pd, requests.decommission),
-    (degradations.slow_disk, outages.port_taken),
+    (outages.false_alarm, requests.maintenance),
+    (degradations.stray_eviction, requests.rolling_change),
+    (degradations.inherited_eviction, requests.decommission),
+    (outages.host_reboots, requests.drop_safe_point),
 )
 
 
@@ -85,7 +90,8 @@ def generate_shift(level: int, seed: int) -> Drill:
     count = chance.randint(*settings.events)
     while True:
         kinds = _choose_kinds(settings, count, chance)
-        if has_held_out_pair(kinds) == (seed >= FIRST_TEST_SEED):
+        # Try the same kinds several times, or those that are hard to place would hardly ever occur.
+        for _ in range(5 if has_held_out_pair(kinds) == (seed >= FIRST_TEST_SEED) else 0):
             with suppress(DoesNotFit):
                 return _assemble(shift, seed, _place_events(shift, kinds))
 
@@ -96,11 +102,13 @@ def has_held_out_pair(kinds: Collection[EventBuilder]) -> bool:
 
 def _choose_kinds(settings: Level, count: int, chance: Random) -> list[EventBuilder]:
     """Choose different kinds of events, and put those that are hardest to place first."""
-    incidents = [kind for kind in INCIDENTS if kind not in settings.too_easy]
-    request_count = max(1, round(count * 0.23))
+    certain = chance.sample(URGENT_INCIDENTS, len(URGENT_INCIDENTS)) if settings.waves_s else []
+    incidents = [kind for kind in INCIDENTS if kind not in certain]
+    request_count = min(2, count // 3)
     kinds = [
+        *certain,
         *chance.sample(REQUESTS, request_count),
-        *chance.sample(incidents, count - request_count - settings.dangers),
+        *chance.sample(incidents, count - request_count - settings.dangers - len(certain)),
         *chance.sample(DANGERS, settings.dangers),
     ]
     demanding = (degradations.inherited_eviction, outages.host_dead, requests.rolling_change, requests.decommission)
@@ -118,16 +126,25 @@ def _place_events(shift: Slot, kinds: Sequence[EventBuilder]) -> list[ShiftEvent
 def _place_event(shift: Slot, kind: EventBuilder, placed: Sequence[ShiftEvent]) -> ShiftEvent:
     chance, taken = shift.chance, [claim for event in placed for claim in event.claims]
     for _ in range(PLACEMENT_ATTEMPTS):
-        at = chance.randrange(FIRST_EVENT_S, shift.end_s, 10)
-        if placed and chance.random() < LEVELS[shift.level].burst_chance:
-            other = chance.choice(placed).criteria
-            at = max(FIRST_EVENT_S, int(chance.choice((other.starts_s, other.due_s))) + chance.randrange(-60, 61, 10))
+        at = _choose_time(shift, kind, placed)
         with suppress(DoesNotFit):
             event = kind(replace(shift, at=at, store=chance.choice(list(shift.zones))))
             conflicts = (own.conflicts_with(other) for own, other in product(event.claims, taken))
             if event.criteria.ends_s <= shift.end_s and not any(conflicts) and not _is_crowded([*placed, event]):
                 return event
     raise DoesNotFit
+
+
+def _choose_time(shift: Slot, kind: EventBuilder, placed: Sequence[ShiftEvent]) -> int:
+    chance, settings = shift.chance, LEVELS[shift.level]
+    if settings.waves_s and kind in (*URGENT_INCIDENTS, degradations.grey_link):
+        wave_s = chance.choice(settings.waves_s)
+        begun = [int(one.criteria.starts_s) for one in placed if 0 <= one.criteria.starts_s - wave_s <= WAVE_SPREAD_S]
+        return begun[0] + chance.randrange(0, 41, 10) if begun else wave_s + chance.randrange(0, WAVE_SPREAD_S, 10)
+    if placed and chance.random() < settings.burst_chance:
+        other = chance.choice(placed).criteria
+        return max(FIRST_EVENT_S, int(chance.choice((other.starts_s, other.due_s))) + chance.randrange(-60, 61, 10))
+    return chance.randrange(FIRST_EVENT_S, shift.end_s, 10)
 
 
 def _is_crowded(events: Sequence[ShiftEvent]) -> bool:

@@ -25,6 +25,9 @@ MAX_PLACED_RANGES = 24
 STORE_LIMIT = 600  # replica moves per minute; PD's default of 15 assumes 96 MiB regions
 # Real PD makes these splits by itself. The setup makes them on emulated servers, so that both have the same regions.
 KEYSPACE_SPLIT_KEYS = [encode(bound) for bound in KEYSPACE_BOUNDS]
+BALANCE_LIMIT = "schedule.region-schedule-limit"
+
+Placement = Callable[[int], list[int]]  # a region's number -> its stores in order of preference
 
 
 class TrialAborted(Exception):
@@ -42,22 +45,32 @@ async def set_up(cluster: ClusterAccess, drill: Drill) -> None:
             await cluster.pd.request("POST", f"/store/{stores[name]}/label", dict(labels))
         if setup.regions > 1:
             await cluster.pd.request("POST", "/stores/limit", {"rate": STORE_LIMIT})
-        if setup.regions > 1 or setup.leader:
-            keys = _choose_split_keys(cluster, drill.load, setup.regions)
-            bounds = KEYSPACE_SPLIT_KEYS if keys else []
-            await _split_at(cluster, [*bounds, *choose_range_boundaries(keys, len(stores))])
-            if label := setup.spread_by:
-                zones = {stores[name]: labels[label] for name, labels in setup.labels.items()}
-                await _place_regions(cluster, partial(stores_across_zones, zones))
-                await cluster.pd.request("POST", "/config", {"location-labels": label})
-                await cluster.pd.request("POST", "/config", {"isolation-level": label})
-            else:
-                ids, replicas = list(stores.values()), await cluster.pd.max_replicas()
-                await _place_regions(cluster, partial(_stores_in_turn, ids, stores.get(setup.leader), replicas))
-            await _split_at(cluster, keys)
+        if label := setup.spread_by:
+            await _spread_regions(cluster, drill, {stores[name]: own[label] for name, own in setup.labels.items()})
+        elif setup.regions > 1 or setup.leader:
+            in_turn = partial(_stores_in_turn, list(stores.values()), stores.get(setup.leader))
+            await _create_regions(cluster, drill, in_turn)
     except CallFailed as failed:
         raise TrialAborted(f"cluster setup failed: {failed.text}") from failed
     await ensure_pd_leader(cluster, setup.pd_leader)
+
+
+async def _create_regions(cluster: ClusterAccess, drill: Drill, stores_of: Placement) -> None:
+    keys = _choose_split_keys(cluster, drill.load, drill.setup.regions)
+    bounds = KEYSPACE_SPLIT_KEYS if keys else []
+    await _split_at(cluster, [*bounds, *choose_range_boundaries(keys, drill.setup.tikv)])
+    await _place_regions(cluster, stores_of)
+    await _split_at(cluster, keys)
+
+
+async def _spread_regions(cluster: ClusterAccess, drill: Drill, zones: Mapping[int, str]) -> None:
+    """Give each region one replica per zone. PD must not balance meanwhile, because it does not know the zones yet."""
+    limit = await cluster.pd.setting(BALANCE_LIMIT)
+    await cluster.pd.change_setting(BALANCE_LIMIT, 0)
+    await _create_regions(cluster, drill, partial(_stores_across_zones, zones))
+    for setting in ("replication.location-labels", "replication.isolation-level"):
+        await cluster.pd.change_setting(setting, drill.setup.spread_by)
+    await cluster.pd.change_setting(BALANCE_LIMIT, limit)
 
 
 async def ensure_pd_leader(cluster: ClusterAccess, member: str) -> None:
@@ -111,14 +124,14 @@ async def _split_at(cluster: ClusterAccess, keys: list[bytes]) -> None:
     await _retry_until_done(cluster, is_split, "the regions were not split")
 
 
-def _stores_in_turn(stores: Sequence[int], leader: int | None, replicas: int, number: int) -> list[int]:
+def _stores_in_turn(stores: Sequence[int], leader: int | None, number: int) -> list[int]:
     """Distribute replicas and leaders round-robin."""
     first = leader or stores[number % len(stores)]
     others = [store for store in (*stores, *stores)[number % len(stores) :] if store != first]
-    return [first, *others[: min(replicas, len(stores)) - 1]]
+    return [first, *others]
 
 
-def stores_across_zones(zones: Mapping[int, str], number: int) -> list[int]:
+def _stores_across_zones(zones: Mapping[int, str], number: int) -> list[int]:
     """Let the stores lead in turn, and add the least used store of every other zone."""
     stores, used, chosen = list(zones), Counter[int](), list[int]()
     for region in range(number + 1):
@@ -129,15 +142,15 @@ def stores_across_zones(zones: Mapping[int, str], number: int) -> list[int]:
     return chosen
 
 
-async def _place_regions(cluster: ClusterAccess, stores_of: Callable[[int], list[int]]) -> None:
+async def _place_regions(cluster: ClusterAccess, stores_of: Placement) -> None:
     """Move each region to the stores for its number, of which the first leads. PD may move it afterwards."""
-    placed = set[int]()
+    replicas, placed = await cluster.pd.max_replicas(), set[int]()
 
     async def is_placed() -> bool:
         listed = sorted(await _list_regions(cluster), key=_is_beside_the_load)
         regions = [response_parsing.parse_region(one) for one in listed]
         for number, region in enumerate(regions):
-            first, *_ = wanted = stores_of(number)
+            first, *_ = wanted = stores_of(number)[:replicas]
             if region.region_id in placed:
                 continue
             if {peer.store_id for peer in region.peers} != set(wanted):

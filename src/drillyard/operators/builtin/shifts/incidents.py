@@ -73,7 +73,7 @@ async def _await_hardware_verdict(desk: Desk, store: str) -> Duty:
 
 
 def _count_unanswered(calls: dict[str, Any]) -> int:
-    return sum(calls.get("failures", {}).get(kind, 0) for kind in ("timeout", "no-connection"))
+    return sum(calls.get("failures", {}).get(kind, 0) for kind in ("timed-out", "no-connection"))
 
 
 async def find_degraded_stores(desk: Desk) -> list[str]:
