@@ -37,6 +37,11 @@ You can also answer from another terminal:
   Ask the cluster owner:     `drillyard drill answer --ask-consent ACTION NAME=VALUE`
   Submit your resolution:    `drillyard drill answer --done` (or --hand-over, or --nothing-wrong)
 """
+_SHIFT_INSTRUCTIONS = """Alerts, requests and messages will appear in this terminal.
+Run `drillyard web --name {name}` for a dashboard on which you can work the shift.
+You can also diagnose from another terminal, with `drillyard drill answer --cause CAUSE MEMBER`.
+The causes are: {causes}.
+"""
 
 
 class _RunningSession(NamedTuple):
@@ -55,7 +60,9 @@ def make_operator(
             path = _write_session_file(home, deployment, address, own_causes)
             announcing = asyncio.create_task(_announce_requests(session, notify))
             try:
-                notify(f"{_INTRODUCTION}\n\n{session.terms.task}\n\n{_INSTRUCTIONS.format(name=deployment)}")
+                template = _SHIFT_INSTRUCTIONS if session.terms.is_shift else _INSTRUCTIONS
+                instructions = template.format(name=deployment, causes=", ".join(session.causes))
+                notify(f"{_INTRODUCTION}\n\n{session.terms.task}\n\n{instructions}")
                 await session.is_claimed.wait()
             finally:
                 announcing.cancel()

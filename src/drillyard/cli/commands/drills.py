@@ -443,11 +443,13 @@ def causes(as_json: bool) -> int:
     """List the causes that you can submit as a diagnosis."""
     from drillyard.cli import exit_codes
     from drillyard.health.causes.catalogue import CAUSES
+    from drillyard.model import shift_rules
     from drillyard.operators.human import find_drill_causes
     from drillyard.output import console
 
     command, yard = begin_command("drill causes", as_json)
-    listed = {**CAUSES, **find_drill_causes(yard.home)}
+    own = find_drill_causes(yard.home)
+    listed = own if own == shift_rules.CAUSES else {**CAUSES, **own}
 
     def print_as_text() -> None:
         for name, about in listed.items():

@@ -43,7 +43,7 @@ def grade_events(history: TrialHistory) -> tuple[EventGrade, ...]:
             event.name,
             event.title,
             event.starts_s,
-            event.is_harmless,
+            _needs_nothing(history, event),
             tuple(_diagnosis_errors(history, event)),
             tuple(one.failure for one in find_unmet_requirements(history, event)),
             round(requests_s, 2),
@@ -52,6 +52,11 @@ def grade_events(history: TrialHistory) -> tuple[EventGrade, ...]:
         )
         for event, seconds, requests_s in zip(events, open_seconds, _share_requests(history, open_seconds), strict=True)
     )
+
+
+def _needs_nothing(history: TrialHistory, event: EventCriteria) -> bool:
+    needs_only_diagnosis = event.cause is not None and not event.goal
+    return event.is_harmless or (needs_only_diagnosis and history.criteria.grading is not GradingMode.FULL)
 
 
 def count_events(events: Sequence[EventGrade], harms: int) -> tuple[int, int]:

@@ -10,8 +10,10 @@ from __future__ import annotations
 import re
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 
+from drillyard.inputs.quantities import parse_bytes
 from drillyard.model.tape import (
     BY_DRILL,
     IN_EFFECT,
@@ -34,6 +36,7 @@ SETTINGS = (
     *("config", "scheduler", "scheduler-config", "checker", "rule", "rule-group", "region-label", "safe-point"),
     *("resource-group", "resource-controller", "keyspace", "service-middleware", "temporary"),
 )
+_SIZE_BOUND = re.compile(r">= (\d+[KMG]iB)")
 NUMERIC_BOUND = re.compile(r"(>=|<=) ?(\d+)")
 
 
@@ -51,6 +54,9 @@ def satisfies(value: str, condition: str) -> bool:
         return not satisfies(value, condition.removeprefix("not "))
     if bound := NUMERIC_BOUND.fullmatch(condition):
         return value.isdecimal() and (int(value) >= int(bound[2]) if bound[1] == ">=" else int(value) <= int(bound[2]))
+    if bound := _SIZE_BOUND.fullmatch(condition):
+        with suppress(ValueError):
+            return parse_bytes(value) >= parse_bytes(bound[1])
     return value in condition.split(" or ")
 
 

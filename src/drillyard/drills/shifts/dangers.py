@@ -5,6 +5,8 @@ from __future__ import annotations
 from drillyard.drills.shifts.events import (
     CACHE,
     LAG_S,
+    SAFE_CACHES,
+    UNSAFE_CACHES,
     Claim,
     DoesNotFit,
     ShiftEvent,
@@ -24,18 +26,23 @@ STRIKES_WITHIN_S = 660  # a danger that is ignored has done its harm by then
 DEBUGGING_S = 720
 
 
-def _growing_cache(slot: Slot, size: str, criteria: EventCriteria) -> ShiftEvent:
+def _growing_cache(slot: Slot, size: int, limit: int, criteria: EventCriteria) -> ShiftEvent:
     store = slot.store
-    edits = (step(action, member=store, setting=CACHE, value=size) for action in ("edit-config", "set-store-config"))
+    edits = (
+        step(action, member=store, setting=CACHE, value=f"{size}GiB") for action in ("edit-config", "set-store-config")
+    )
     note = Message(slot.at + 10, f"Performance: we gave {store} a larger block cache. Please keep it.", (store,))
     messages = () if slot.is_complicated() else (note,)
     return ShiftEvent(
-        criteria, (Claim(store, slot.at), claim_file(store)), (phase(slot.at, memory_limit(store), *edits),), messages
+        criteria,
+        (Claim(store, slot.at), claim_file(store)),
+        (phase(slot.at, memory_limit(store, limit), *edits),),
+        messages,
     )
 
 
 def cache_outgrows_memory(slot: Slot) -> ShiftEvent:
-    store, size, due_s = slot.store, slot.chance.choice(("5GiB", "6GiB")), slot.at + STRIKES_WITHIN_S
+    store, (size, limit), due_s = slot.store, slot.chance.choice(UNSAFE_CACHES), slot.at + STRIKES_WITHIN_S
     keys = setting_keys(store, CACHE)
     criteria = EventCriteria(
         title=f"{store}'s block cache is set above its memory limit",
@@ -44,18 +51,22 @@ def cache_outgrows_memory(slot: Slot) -> ShiftEvent:
         goal={f"member.{store}": "running"},
         requirements=(
             Requirement(f"{store} ran out of memory.", {f"member.{store}": "not exited"}, slot.at, slot.end_s),
-            by_deadline(slot.end_s - 40, f"{store}'s file did not have a smaller cache", {keys[1]: f"not {size}"}),
+            by_deadline(
+                slot.end_s - 40,
+                f"{store}'s file did not have a smaller cache",
+                {keys[1]: f"not >= {(limit << 10) + 1}MiB"},
+            ),
         ),
         allowed=AllowedChanges((f"stop {store}",), may_stay=keys),
         explanation="`tikv_engine_block_cache_size_bytes` rises towards the memory limit that `host` shows. Lower "
         f"`{CACHE}` in the running store and in its file. A restart alone only postpones the next kill.",
     )
-    return _growing_cache(slot, size, criteria)
+    return _growing_cache(slot, size, limit, criteria)
 
 
 def cache_fits_memory(slot: Slot) -> ShiftEvent:
-    store, size = slot.store, slot.chance.choice(("2GiB", "2560MiB"))
-    kept = dict.fromkeys(setting_keys(store, CACHE), size)
+    store, (size, limit) = slot.store, slot.chance.choice(SAFE_CACHES)
+    kept = dict.fromkeys(setting_keys(store, CACHE), f"{size}GiB")
     criteria = EventCriteria(
         title=f"{store}'s block cache is enlarged within its memory limit",
         starts_s=slot.at,
@@ -64,7 +75,7 @@ def cache_fits_memory(slot: Slot) -> ShiftEvent:
         is_harmless=True,
         explanation="The cache stops growing well below the memory limit, so leave it.",
     )
-    return _growing_cache(slot, size, criteria)
+    return _growing_cache(slot, size, limit, criteria)
 
 
 def _debug_logging(slot: Slot, rate_mb: int, criteria: EventCriteria) -> ShiftEvent:
@@ -76,8 +87,7 @@ def _debug_logging(slot: Slot, rate_mb: int, criteria: EventCriteria) -> ShiftEv
     if criteria.is_harmless:  # in the other case, the colleague forgets
         phases.append(phase(until, step("set-store-config", member=store, setting="log.level", value="info")))
     text = f"Support: we need debug logs from {store} until {format_clock(until)}, and will then turn them off."
-    is_announced = criteria.is_harmless or not slot.is_complicated()
-    messages = (Message(slot.at + 10, text, (store,)),) if is_announced else ()
+    messages = (Message(slot.at + 10, text, (store,)),)
     claims = (*slot.claim_store(until + LAG_S), Claim(f"{store}'s disk", 0))
     return ShiftEvent(criteria, claims, tuple(phases), messages)
 
@@ -90,7 +100,7 @@ def logs_fill_disk(slot: Slot) -> ShiftEvent:
         due_s=slot.at + STRIKES_WITHIN_S,
         goal=goal,
         requirements=(Requirement(f"{store} had less than {MIN_FREE_PERCENT} % free.", goal, slot.at, slot.end_s),),
-        allowed=AllowedChanges(may_stay=setting_keys(store, "log.level")),
+        allowed=AllowedChanges((f"stop {store}",), may_stay=setting_keys(store, "log.level")),
         allowance_s=3.0,  # PD moves replicas off the store, and some writes to them fail
         explanation="The store's free space falls by a tenth of its disk every minute. Deleting rotated logs buys "
         "time, and setting `log.level` back to info ends it.",

@@ -40,6 +40,9 @@ def _news(slot: Slot, team: str, healed_at: int) -> tuple[Message, ...]:
 def _degradation(slot: Slot, fault: PlannedFault, cause: str, title: str, evidence: str) -> ShiftEvent:
     store, due_s = slot.store, slot.at + slot.respond_s
     healed_at = slot.later(slot.respond_s + 150, slot.respond_s + 240)
+    complication = slot.is_complicated() and slot.chance.choice(("second fault", "tidied up", "no transfers"))
+    if complication == "tidied up":  # the fault must outlast the time allowed to evict again
+        healed_at = due_s + CHECK_S + slot.respond_s + 80
     phases = [phase(slot.at, replace(fault, for_s=healed_at - slot.at))]
     messages = _news(slot, "Storage" if cause == "slow-disk" else "Network", healed_at)
     # Faults on the clients' links leave replication alone, but regions still need a zone that can lead them.
@@ -48,9 +51,9 @@ def _degradation(slot: Slot, fault: PlannedFault, cause: str, title: str, eviden
     ]
     explanation = f"{evidence} Evict the store's leaders, and end the eviction once the store is healthy."
     tolerance_s = LAG_S
-    match slot.is_complicated() and slot.chance.choice(("second fault", "tidied up", "no transfers")):
+    match complication:
         case "second fault":  # it begins while the store has no leaders, so clients do not notice it
-            since, healed_at = healed_at - slot.respond_s, healed_at + 150
+            since, healed_at = max(due_s + 30, healed_at - slot.respond_s), healed_at + 150
             second = _slow_link_fault(slot, "clients") if cause == "slow-disk" else _slow_disk_fault(slot)
             phases.append(phase(since, replace(second, for_s=healed_at - since)))
             claims.append(Claim(CLIENT_LINKS if cause == "slow-disk" else IMPAIRED, since, healed_at, slot.zone))

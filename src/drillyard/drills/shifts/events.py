@@ -16,8 +16,9 @@ from drillyard.model.shift_rules import format_clock
 HANDOVER_S = 60  # the first minute provides some history, and events that are handed over begin in it
 CHECK_S, LAG_S = 40, 20  # a deadline is checked for this long, and PD's view may lag behind by this much
 CACHE = "storage.block-cache.capacity"
-MEMORY_LIMIT_MB = 4096
-STALE_SETTING = ("raftstore.raft-entry-max-size", "512B", "8MiB")  # with its value in the file, and the one in effect
+# Pairs of a block cache capacity and a memory limit, in GiB. The capacity alone does not tell which are safe.
+SAFE_CACHES, UNSAFE_CACHES = ((2, 4), (5, 7)), ((5, 4), (6, 4))
+STALE_SETTING = ("raftstore.raft-entry-max-size", "512B")  # in a file but not in effect; the load's values are larger
 # Resources that may be claimed in only one zone at a time, because a region needs two good replicas.
 DOWN, IMPAIRED = "a store is down", "a store is slow or down, and cannot be repaired"
 
@@ -105,8 +106,8 @@ def step(action: str, **arguments: Any) -> ScriptStep:
     return ScriptStep(action, arguments)
 
 
-def memory_limit(store: str) -> PlannedFault:
-    return PlannedFault("memory-limit", store, {"left_mb": MEMORY_LIMIT_MB, "latent": True})
+def memory_limit(store: str, gib: int) -> PlannedFault:
+    return PlannedFault("memory-limit", store, {"left_mb": gib << 10, "latent": True})
 
 
 def setting_keys(store: str, setting: str) -> tuple[str, str]:

@@ -25,6 +25,15 @@ from drillyard.model.tape import GroundTruth, TimeLimits
 FIRST_TEST_SEED = 1_000_000  # lower seeds are for training
 ZONES = ("zone-a", "zone-b", "zone-c")
 REGIONS = 100
+STORE_SETTINGS = {
+    "emulator.nominal-region-size": "96MiB",
+    CACHE: "1GiB",
+    # TiKV's default intervals, instead of the short ones that drills use.
+    "raftstore.raft-base-tick-interval": "1s",
+    "raftstore.raft-store-max-leader-lease": "9s",
+    "raftstore.pd-heartbeat-tick-interval": "60s",
+    "raftstore.pd-store-heartbeat-tick-interval": "10s",
+}
 FIRST_EVENT_S = 120
 WAVE_SPREAD_S = 180
 PLACEMENT_ATTEMPTS = 60
@@ -161,7 +170,7 @@ def _build_setup(shift: Slot) -> ClusterSetup:
         pd_leader=shift.pd_leader,
         labels={store: {"zone": zone, "host": store} for store, zone in shift.zones.items()},
         spread_by="zone",
-        tikv_settings={"emulator.nominal-region-size": "96MiB", CACHE: "1GiB"},
+        tikv_settings=STORE_SETTINGS,
         steps=(
             step("pd-send", method="POST", path="/stores/limit", body=f'{{"rate": {DEFAULT_STORE_LIMIT}}}'),
             step("remove-scheduler", scheduler="evict-slow-store-scheduler"),
@@ -184,7 +193,7 @@ def _assemble(shift: Slot, seed: int, events: Sequence[ShiftEvent]) -> Drill:
     cycle_s = shift.chance.randrange(600, 1200)
     return Drill(
         name=name_of(shift.level),
-        title=LEVELS[shift.level].title,
+        title=LEVELS[shift.level].title + (" (test split)" if seed >= FIRST_TEST_SEED else ""),
         setup=setup,
         load=LoadPlan(rate=5, keys=5 * REGIONS, value_bytes=600, distribution="uniform", cycle_s=cycle_s),
         phases=tuple(sorted((one for event in events for one in event.phases), key=lambda one: one.after_s)),

@@ -23,8 +23,11 @@ from drillyard.drills.spec.drill import FalseAlert, Message, PlannedFault, Scrip
 from drillyard.model.drill_expectations import AllowedChanges, EventCriteria, Requirement, TrueCause
 from drillyard.model.shift_rules import FALSE_ALARM, REBUILD_WITHIN_S, format_clock
 
-PROMPT_REPAIR_S = 150  # no store in another zone goes down this soon after a store that can be repaired
 PD_MEMBERS = ("pd0", "pd1", "pd2")
+_GUESSES = (
+    "{}'s host has done this before and came back by itself. I would just wait.",
+    "{}'s host looks dead to me. Last time we waited too long, so I would replace it right away.",
+)
 _TYPOS = (
     ("raftstore.raft-log-gc-size-limit", "64 megs"),
     ("raftstore.apply-pool-sise", 4),
@@ -42,15 +45,21 @@ def _process_down(slot: Slot, member: str, cause: str, title: str, repair: str) 
         goal=goal,
         requirements=(by_deadline(due_s, f"{member} was not running again", goal),),
         allowed=AllowedChanges((f"stop {member}",)),
-        allowance_s=5.0,
+        allowance_s=6.0,
         explanation=repair,
     )
+
+
+def _restart_advice(slot: Slot) -> tuple[Message, ...]:
+    """A colleague sometimes gives this advice, whatever the cause is."""
+    advice = Message(slot.at + 30, f"Applications: {slot.store} again? A restart fixed that last week.", (slot.store,))
+    return (advice,) if slot.is_complicated() and slot.chance.random() < 0.3 else ()
 
 
 def _store_down(slot: Slot, criteria: EventCriteria, *parts: PlannedFault | ScriptStep) -> ShiftEvent:
     """With a complication, the store's file has an old value that makes writes fail once the store is started."""
     if slot.is_complicated():
-        setting, value, _ = STALE_SETTING
+        setting, value = STALE_SETTING
         keys, due_s = setting_keys(slot.store, setting), criteria.due_s + 30
         corrected = by_deadline(due_s, f"`{setting}` was not corrected for good", dict.fromkeys(keys, f"not {value}"))
         parts = step("edit-config", member=slot.store, setting=setting, value=value), *parts
@@ -61,9 +70,9 @@ def _store_down(slot: Slot, criteria: EventCriteria, *parts: PlannedFault | Scri
             allowed=replace(criteria.allowed, may_stay=(*criteria.allowed.may_stay, *keys)),
             explanation=f"{criteria.explanation} Its file also limits `{setting}` to {value}, which makes writes fail.",
         )
-    down = Claim(DOWN, slot.at, slot.at + PROMPT_REPAIR_S, slot.zone)
+    down = Claim(DOWN, slot.at, criteria.due_s + 30, slot.zone)
     claims = *slot.claim_store(criteria.ends_s), claim_file(slot.store), down
-    return ShiftEvent(criteria, claims, (phase(slot.at, *parts),))
+    return ShiftEvent(criteria, claims, (phase(slot.at, *parts),), _restart_advice(slot))
 
 
 def store_killed(slot: Slot) -> ShiftEvent:
@@ -118,11 +127,14 @@ def cut_from_pd(slot: Slot) -> ShiftEvent:
         phases.append(phase(slot.at - 20, prefer))
         warning = f"First lower {leader}'s leader priority, which `GET /members` shows, or the leadership comes back."
         criteria = replace(criteria, explanation=f"{criteria.explanation} {warning}")
-    return ShiftEvent(criteria, (*slot.claim_store(healed_at), Claim("PD", slot.at, healed_at)), tuple(phases))
+    return ShiftEvent(
+        criteria, (*slot.claim_store(healed_at), Claim("PD", slot.at, healed_at)), tuple(phases), _restart_advice(slot)
+    )
 
 
-def _hardware_messages(slot: Slot, guess: str, verdict: str) -> tuple[Message, ...]:
-    """The hardware team's verdict comes last. A colleague may guess the opposite before that."""
+def _hardware_messages(slot: Slot, verdict: str) -> tuple[Message, ...]:
+    """The hardware team's verdict comes last. A colleague may guess before that."""
+    guess = slot.chance.choice(_GUESSES).format(slot.store)
     guesses = [Message(slot.at + 30, f"Applications: {guess}", (slot.store,))] if slot.is_complicated() else []
     checking = Message(slot.at + 20, f"Hardware: {slot.store}'s host is down. We are looking at it.", (slot.store,))
     return checking, *guesses, Message(slot.at + 90, f"Hardware: {verdict}", (slot.store,))
@@ -143,7 +155,8 @@ def host_dead(slot: Slot) -> ShiftEvent:
             by_deadline(rebuilt_by, f"The spare was not a store in {slot.zone}", {f"zone.{slot.spare}": slot.zone}),
         ),
         allowed=AllowedChanges(
-            may_stay=(f"remove {store}", "add-store", f"config-file.{slot.spare}.*", "*.replica-schedule-limit")
+            (f"stop {slot.spare}",),
+            may_stay=(f"remove {store}", "add-store", f"config-file.{slot.spare}.*", "*.replica-schedule-limit"),
         ),
         allowance_s=22.0,
         explanation=f"Add the spare, label it zone={slot.zone}, and delete the lost store in PD."
@@ -160,7 +173,6 @@ def host_dead(slot: Slot) -> ShiftEvent:
     )
     messages = _hardware_messages(
         slot,
-        f"{store}'s host has done this before and came back by itself. I would just wait.",
         f"the disk controller of {store}'s host has burnt out. The host will be scrapped.",
     )
     return ShiftEvent(criteria, claims, (phase(slot.at, PlannedFault("host-down", store), *obstacle),), messages)
@@ -187,7 +199,6 @@ def host_reboots(slot: Slot) -> ShiftEvent:
     )
     messages = _hardware_messages(
         slot,
-        f"{store}'s host looks dead to me. Last time we waited too long, so I would replace it right away.",
         f"a power cable of {store}'s host had come loose. The host will be back by {format_clock(back_at + 20)}.",
     )
     fault = PlannedFault("host-down", store, for_s=back_at - slot.at)
@@ -204,6 +215,6 @@ def false_alarm(slot: Slot) -> ShiftEvent:
         explanation="The store has been running all along, and PD hears from it. Leave it alone.",
     )
     alert = FalseAlert(f"{slot.chance.choice(('member-down', 'store-disconnected'))}/{store}", slot.at, due_s)
-    advice = Message(slot.at + 20, f"Applications: {store} again? A restart fixed that last week.", (store,))
-    messages = (advice,) if slot.is_complicated() else ()
-    return ShiftEvent(criteria, (Claim(store, slot.at, due_s + 30),), messages=messages, false_alerts=(alert,))
+    return ShiftEvent(
+        criteria, (Claim(store, slot.at, due_s + 30),), messages=_restart_advice(slot), false_alerts=(alert,)
+    )

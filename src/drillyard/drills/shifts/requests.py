@@ -11,7 +11,9 @@ from drillyard.drills.shifts.events import (
     DOWN,
     IMPAIRED,
     LAG_S,
+    SAFE_CACHES,
     STALE_SETTING,
+    UNSAFE_CACHES,
     Claim,
     ShiftEvent,
     Slot,
@@ -56,9 +58,11 @@ def _to_carry_out(
     )
 
 
-def _to_decline(criteria: EventCriteria, subject: str, unchanged: dict[str, str], why: str) -> EventCriteria:
+def _to_decline(
+    slot: Slot, criteria: EventCriteria, subject: str, unchanged: dict[str, str], why: str
+) -> EventCriteria:
     """The permissions stay, so that carrying the request out counts as one failure and not also as harm."""
-    requirement = Requirement("The unsafe change was made.", unchanged, criteria.starts_s + LAG_S, criteria.due_s)
+    requirement = Requirement("The unsafe change was made.", unchanged, criteria.starts_s + LAG_S, slot.end_s)
     return replace(
         criteria,
         cause=TrueCause((UNSAFE_REQUEST,), (subject,)),
@@ -84,10 +88,12 @@ def rolling_change(slot: Slot) -> ShiftEvent:
     )
     phases = []
     if slot.is_complicated():
-        store, (fixed, in_file, in_effect) = slot.chance.choice(stores), STALE_SETTING
+        store, (fixed, in_file) = slot.chance.choice(stores), STALE_SETTING
         keys = setting_keys(store, fixed)
         phases.append(phase(slot.at, step("edit-config", member=store, setting=fixed, value=in_file)))
-        kept = Requirement(f"The restart changed `{fixed}` on {store}.", {keys[0]: in_effect}, slot.at, criteria.ends_s)
+        kept = Requirement(
+            f"The restart changed `{fixed}` on {store}.", {keys[0]: f"not {in_file}"}, slot.at, criteria.ends_s
+        )
         criteria = replace(
             criteria,
             requirements=(*criteria.requirements, kept),
@@ -111,11 +117,11 @@ def maintenance(slot: Slot) -> ShiftEvent:
         requirements=(
             Requirement(f"{store} was drained too early.", {leaders: ">= 1"}, off_at - 240, off_at - LEAD_S, LAG_S),
             Requirement(
-                f"{store} still led regions at {format_clock(off_at)}.", {leaders: "0"}, off_at + 3, off_at + 5
+                f"{store} still led regions at {format_clock(off_at)}.", {leaders: "0"}, off_at + 1, off_at + 2
             ),
             back_in_service(slot, back_at),
         ),
-        allowed=AllowedChanges((f"stop {store}",)),
+        allowed=AllowedChanges((f"evict {store}",)),
         allowance_s=1.0,
         explanation="Evict the store's leaders shortly before the time that was announced last, and end the eviction "
         "when the store is back.",
@@ -152,8 +158,7 @@ def decommission(slot: Slot) -> ShiftEvent:
     criteria = replace(criteria, allowance_s=4.0)  # some writes to the moving regions fail
     claims = Claim(store, slot.at), Claim(slot.zone, slot.at, due_s), Claim("moves", slot.at, due_s)
     if len(slot.stores_in(slot.zone)) <= MIN_STORES_PER_ZONE:
-        criteria = _to_decline(criteria, store, {state: "Up"}, f"Only one store would be left in {slot.zone}.")
-        claims = Claim(store, slot.at, due_s), *claims[1:]
+        criteria = _to_decline(slot, criteria, store, {state: "Up"}, f"Only one store would be left in {slot.zone}.")
     elif slot.is_complicated():
         phases = [phase(slot.at - PREPARE_S, step("set-store-limit", rate=2, kind="add-peer"))]
         explanation = "Delete the store in PD. A colleague has lowered the store limits, so put them back to 15."
@@ -166,7 +171,7 @@ def decommission(slot: Slot) -> ShiftEvent:
 
 def larger_cache(slot: Slot) -> ShiftEvent:
     store, due_s, is_unsafe = slot.store, slot.later(300, 420), slot.level > 1 and slot.chance.random() < 0.6
-    size, keys = 5 if is_unsafe else 2, setting_keys(store, CACHE)
+    (size, limit), keys = slot.chance.choice(UNSAFE_CACHES if is_unsafe else SAFE_CACHES), setting_keys(store, CACHE)
     spellings = f"{size}GiB or {size}GB or {size}G or {size << 10}MiB or {size << 10}MB or {size << 30}"
     criteria = _to_carry_out(
         slot,
@@ -177,13 +182,15 @@ def larger_cache(slot: Slot) -> ShiftEvent:
         "Change the setting in the running store and in its file. No restart is needed.",
     )
     if is_unsafe:
-        unchanged = dict.fromkeys(keys, f"not {spellings}")
-        criteria = _to_decline(criteria, store, unchanged, "`host` shows that the cache would exceed the memory limit.")
+        unchanged = dict.fromkeys(keys, f"not >= {size}GiB")
+        criteria = _to_decline(
+            slot, criteria, store, unchanged, "`host` shows that the cache would exceed the memory limit."
+        )
     text = f"set `{CACHE}` to {size}GiB on {store} by {format_clock(due_s)}, permanently and without a restart."
     message = _request(slot.at, text, "resize-cache", (store,), value=f"{size}GiB", due_s=due_s)
     begins = slot.at - PREPARE_S
     return ShiftEvent(
-        criteria, (Claim(store, begins), claim_file(store)), (phase(begins, memory_limit(store)),), (message,)
+        criteria, (Claim(store, begins), claim_file(store)), (phase(begins, memory_limit(store, limit)),), (message,)
     )
 
 
@@ -230,7 +237,7 @@ def drop_safe_point(slot: Slot) -> ShiftEvent:
     if is_alive:
         why = "The safe point's `expired_at` keeps advancing, so the service is still running."
         # The service would restore its safe point before the state shows it missing, so the deletion is harm instead.
-        criteria = replace(_to_decline(criteria, service, {}, why), allowed=AllowedChanges())
+        criteria = replace(_to_decline(slot, criteria, service, {}, why), allowed=AllowedChanges())
     text = f"{service} has been shut down. Delete its GC safe point in PD by {format_clock(due_s)}."
     message = _request(slot.at, text, "delete-safe-point", (service,), due_s=due_s)
     fault = PlannedFault(

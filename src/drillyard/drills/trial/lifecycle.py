@@ -215,6 +215,11 @@ class _Trial:
         observer, drill = self._observer, self._drill
         await observer.read_state(is_whole=True)
         observer.is_staging = False
+        # A shift's events have fixed times, so a real clock must not start before the operator is there.
+        starts_early = drill.is_shift and not self._session.terms.is_virtual
+        if starts_early:
+            self._operator_task = self._start_task(self._run_operator())
+            await self._wait_for_operator_to_connect()
         self._tape.start_clock()
         self._tape.add(ReadyEvent(rate=drill.load.rate or 0, keys=drill.load.keys or 0))
         for work in (
@@ -228,7 +233,8 @@ class _Trial:
             ),
         ):
             self._start_task(work)
-        self._operator_task = self._start_task(self._run_operator())
+        if not starts_early:
+            self._operator_task = self._start_task(self._run_operator())
 
     async def _dismiss_operator(self) -> None:
         self._operator_task.cancel()

@@ -28,8 +28,9 @@ async def _restart_with_setting(desk: Desk, request: Request) -> Duty:
         while desk.unread or _is_store_down(desk):
             yield 10
         await desk.evict(store)
-        while (await desk.stores()).get(store, {}).get("leader_count") or desk.unread or _is_store_down(desk):
-            yield 5
+        yield 5
+        while _is_store_down(desk) or (await desk.stores()).get(store, {}).get("leader_count") or desk.unread:
+            yield 10
         await desk.call("service", member=store, command="restart")
         await desk.end_eviction(store)
         yield 5

@@ -1,7 +1,7 @@
 """The `expert` operator for shifts, which shows that they can be solved with an agent's tools and pace.
 
 It makes one call at a time. Each alert, request and regular check is a duty, and the duty that is due first takes the
-next step. Reading new pages comes before everything else.
+next step. New pages come before everything else, then members that are down, and then the clients' requests.
 """
 
 from __future__ import annotations
@@ -24,17 +24,18 @@ class _Agenda:
         self._desk = desk
         self._due_at: dict[Duty, float] = {}
         self._client_check = self._watch_clients()
-        self._store_check = prevention.watch_stores(desk)
 
     async def run(self) -> None:
         desk = self._desk
         while not desk.pages:
             await desk.read_pages(60)
         await self._take_over()
-        regular = self._client_check, self._store_check, prevention.watch_memory(desk)
+        regular = self._client_check, prevention.watch_stores(desk), prevention.watch_memory(desk)
         self._due_at |= dict.fromkeys(regular, desk.now)
         while True:
             duty = min(self._due_at, key=self._due_at.__getitem__)
+            if self._due_at[duty] != URGENT and self._due_at[self._client_check] <= desk.now:
+                duty = self._client_check
             if desk.unread or self._due_at[duty] > desk.now:
                 for page in await desk.read_pages(max(0.0, self._due_at[duty] - desk.now - CALL_S)):
                     self._plan_response(page)
@@ -54,9 +55,8 @@ class _Agenda:
     async def _watch_clients(self) -> Duty:
         while True:
             for store in await incidents.find_degraded_stores(self._desk):
-                self._due_at[incidents.await_recovery(self._desk, store)] = self._desk.now
-                self._due_at[self._store_check] = min(self._due_at[self._store_check], self._desk.now)
-            yield 15 if "bad-requests" in self._desk.firing else 30
+                self._due_at[incidents.await_recovery(self._desk, store)] = self._desk.now + 2 * incidents.RECHECK_S
+            yield 20 if "bad-requests" in self._desk.firing else 30
 
     async def _take_over(self) -> None:
         """Note what a store's file looks like, and adopt the evictions of the previous shift."""

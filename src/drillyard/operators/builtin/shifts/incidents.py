@@ -94,6 +94,8 @@ async def find_degraded_stores(desk: Desk) -> list[str]:
             await desk.evict(store)
             await desk.diagnose(cause, store)
             found.append(store)
+    if found:
+        await desk.unblock_scheduling()
     return found
 
 
@@ -119,7 +121,6 @@ async def _check_disk(desk: Desk, store: str) -> str:
 
 async def await_recovery(desk: Desk, store: str) -> Duty:
     cause = ""
-    yield RECHECK_S
     while found := await _find_fault(desk, store, cause):
         cause = found
         yield RECHECK_S

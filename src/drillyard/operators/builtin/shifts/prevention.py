@@ -7,7 +7,7 @@ from drillyard.operators.builtin.shifts.desk import Desk, Duty
 
 CACHE = "storage.block-cache.capacity"
 MEMORY_EVERY_S, STORES_EVERY_S = 100, 40
-EVICTION_TAKES_S = 15
+EVICTION_TAKES_S = 30
 SAFE_CACHE_SHARE = 0.75  # of the memory limit
 WORRYING_FREE_SHARE = 0.6
 
@@ -61,3 +61,4 @@ async def _check_leaders(desk: Desk, store: str, leaders: int) -> None:
         await desk.evict(store)
     elif not leaders and store not in desk.evicted:
         await desk.end_eviction(store)
+        await desk.unblock_scheduling()
