@@ -18,7 +18,7 @@ from drillyard.health.findings.survey import Survey, SurveyedMember, SurveyedTra
 OLD_TRANSACTION_S = 15
 TIDB_OLD_TRANSACTION_S = 600  # large transactions are routine there, and readers skip their locks
 RENEWED_FOR_S = 30  # every 10 s, a live client extends its TTL to 20 s ahead
-MIN_CONFLICTS, CONFLICT_SHARE = 5, 0.3
+MIN_CONFLICTS, CONFLICT_SHARE = 5, 0.2
 MAX_LOCK_WAITERS, WAITERS_PER_HOT_KEY, SLOW_LATCH_S = 100, 10, 1.0
 MAX_RESOLVED_TS_GAP_S = 600
 
