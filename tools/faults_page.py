@@ -28,7 +28,7 @@ No fault needs root or changes your machine's firewall or settings.
 dropped |
 | `stutter` | Signals | Signals | ptrace |
 | `low-space` | A limit inside the store | A sparse file | A sparse file |
-| `old-logs` | A limit inside the store | A sparse file | Not supported |
+| `old-logs`, `growing-logs` | A limit inside the store | A sparse file | Not supported |
 | `slow-disk` | The member waits before each fsync | Not supported | Not supported |
 | `take-port` | A helper process binds the port | A helper process binds the port | Not supported |
 

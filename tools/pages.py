@@ -23,6 +23,7 @@ from tools import (
 from tools.real_servers import page as real_servers_page
 from tools.runbook import pages as runbook_pages
 from tools.runbook.steps import GENERATED
+from tools.shifts import page as shifts_page
 
 ROOT = Path(__file__).resolve().parents[1]
 DOCS = ROOT / "docs"
@@ -42,6 +43,7 @@ def generate_all() -> dict[Path, str]:
     """Return the up-to-date content of every generated file, keyed by path."""
     whole = {DOCS / name: NOTE.format(source=source) + text() for name, (source, text) in PAGES.items()}
     endings = runbook_pages.endings() | {"internals/real-servers.md": real_servers_page.text()}
+    endings["internals/shifts.md"] = shifts_page.text()
     whole |= {DOCS / name: _replace_ending(DOCS / name, text) for name, text in endings.items()}
     monitoring = {ROOT / path: text for path, text in monitoring_files.files().items()}
     package = ROOT / "src" / "drillyard"

@@ -103,6 +103,7 @@ class Requirement:
     since_s: float
     until_s: float
     tolerance_s: float = 0.0
+    alternative: dict[str, str] | None = None  # conditions that are accepted instead
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

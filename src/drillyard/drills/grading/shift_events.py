@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
 from drillyard.drills.grading import mitigation
@@ -94,7 +94,9 @@ def has_failed_by(history: TrialHistory, at: float) -> bool:
 
 
 def _is_broken(history: TrialHistory, requirement: Requirement) -> bool:
-    times = _whole_seconds(history, requirement.since_s, requirement.until_s)
+    times: Iterable[float] = _whole_seconds(history, requirement.since_s, requirement.until_s)
+    if requirement.alternative:
+        times = history.states.unmet_times(requirement.alternative, times)
     return history.states.count_unmet(requirement.state, times) > requirement.tolerance_s
 
 

@@ -13,7 +13,7 @@ from drillyard.drills.shifts.events import (
     ShiftEvent,
     Slot,
     back_in_service,
-    by_deadline,
+    leads_nothing,
     phase,
     step,
 )
@@ -26,7 +26,8 @@ CLIENT_LINKS = "clients cannot use a store"
 
 def _stays_evicted(store: str, since_s: int, healed_at: int, tolerance_s: int = LAG_S) -> Requirement:
     failure = f"{store} led regions while it was still faulty."
-    return Requirement(failure, {f"leaders.{store}": "0"}, since_s, healed_at, tolerance_s)
+    evicted = {f"scheduler.evict-leader-scheduler.{store}": "on"}  # another event may block leader transfers
+    return replace(leads_nothing(store, failure, since_s, healed_at, tolerance_s), alternative=evicted)
 
 
 def _news(slot: Slot, team: str, healed_at: int) -> tuple[Message, ...]:
@@ -76,7 +77,7 @@ def _degradation(slot: Slot, fault: PlannedFault, cause: str, title: str, eviden
         goal=goal,
         goal_until_s=healed_at,
         requirements=(
-            by_deadline(due_s, f"{store}'s leaders were not moved away", goal),
+            leads_nothing(store, f"{store} still led regions at {format_clock(due_s)}.", due_s, due_s + CHECK_S, LAG_S),
             _stays_evicted(store, due_s + CHECK_S, healed_at, tolerance_s),
             back_in_service(slot, healed_at),
         ),

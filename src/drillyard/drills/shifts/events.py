@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from random import Random
 from typing import Any
 
@@ -15,6 +15,7 @@ from drillyard.model.shift_rules import format_clock
 
 HANDOVER_S = 60  # the first minute provides some history, and events that are handed over begin in it
 CHECK_S, LAG_S = 40, 20  # a deadline is checked for this long, and PD's view may lag behind by this much
+LEADER_LIMIT = "config.schedule.leader-schedule-limit"
 CACHE = "storage.block-cache.capacity"
 # Pairs of a block cache capacity and a memory limit, in GiB. The capacity alone does not tell which are safe.
 SAFE_CACHES, UNSAFE_CACHES = ((2, 4), (5, 7)), ((5, 4), (6, 4))
@@ -123,4 +124,12 @@ def back_in_service(slot: Slot, healthy_at: float) -> Requirement:
     store = slot.store
     state = {f"scheduler.evict-leader-scheduler.{store}": ABSENT, f"leaders.{store}": ">= 1"}
     failure = f"{store} was healthy from {format_clock(healthy_at)}, but was not leading regions again"
-    return by_deadline(healthy_at + slot.respond_s, failure, state)
+    # Another event may keep PD from moving leaders, and that event is graded for it.
+    blocked = {f"scheduler.evict-leader-scheduler.{store}": ABSENT, LEADER_LIMIT: "0"}
+    return replace(by_deadline(healthy_at + slot.respond_s, failure, state), alternative=blocked)
+
+
+def leads_nothing(store: str, failure: str, since_s: float, until_s: float, tolerance_s: float) -> Requirement:
+    """A working eviction is enough, because an evicted store can still win elections when another store fails."""
+    evicted = {f"scheduler.evict-leader-scheduler.{store}": "on", LEADER_LIMIT: ">= 1"}
+    return Requirement(failure, {f"leaders.{store}": "0"}, since_s, until_s, tolerance_s, evicted)

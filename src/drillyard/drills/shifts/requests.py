@@ -20,6 +20,7 @@ from drillyard.drills.shifts.events import (
     back_in_service,
     by_deadline,
     claim_file,
+    leads_nothing,
     memory_limit,
     phase,
     setting_keys,
@@ -116,9 +117,7 @@ def maintenance(slot: Slot) -> ShiftEvent:
         due_s=off_at,
         requirements=(
             Requirement(f"{store} was drained too early.", {leaders: ">= 1"}, off_at - 240, off_at - LEAD_S, LAG_S),
-            Requirement(
-                f"{store} still led regions at {format_clock(off_at)}.", {leaders: "0"}, off_at + 1, off_at + 2
-            ),
+            leads_nothing(store, f"{store} still led regions at {format_clock(off_at)}.", off_at + 1, off_at + 2, 0),
             back_in_service(slot, back_at),
         ),
         allowed=AllowedChanges((f"evict {store}",)),

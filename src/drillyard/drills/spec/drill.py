@@ -243,5 +243,5 @@ class Drill:
         waits += [rule.requires for rule in self.expected.rules]
         waits += [self.page.symptom.gone_when] if self.page and self.page.symptom else []
         for event in self.expected.events:
-            waits += [event.goal, *(one.state for one in event.requirements)]
+            waits += [event.goal, *(one.state | (one.alternative or {}) for one in event.requirements)]
         return frozenset().union(goal.state, goal.always, (self.page and self.page.when) or (), *waits, *values)

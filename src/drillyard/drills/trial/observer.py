@@ -32,6 +32,7 @@ STATE_INTERVAL_S = 1.5  # interval between state polls
 HEALTH_INTERVAL_S = (
     3.0  # used unless real-time alerts need faster checks; checking every second uses more CPU than the load
 )
+SHIFT_STATE_INTERVAL_S = 2.5
 SHIFT_HEALTH_INTERVAL_S = 30.0  # no alert or goal of a shift depends on the health checks
 LEDGER_INTERVAL_S = 0.5
 
@@ -73,7 +74,7 @@ class TrialObserver:
         """Poll the cluster state until the cluster is stopped or removed."""
         with suppress(NoSuchDeployment):
             while self._cluster.deployment.is_up:
-                await asyncio.sleep(STATE_INTERVAL_S)
+                await asyncio.sleep(SHIFT_STATE_INTERVAL_S if self._drill.is_shift else STATE_INTERVAL_S)
                 await self.read_state(is_whole=self._may_settings_have_changed())
 
     def _may_settings_have_changed(self) -> bool:

@@ -3,7 +3,7 @@
 - PD is told the nominal size, so it balances and merges as it would on a large cluster.
 - A snapshot takes as long to receive as `server.snap-io-max-bytes-per-sec` allows.
 - The disk is a network volume, so snapshots in both directions share its bandwidth with the clients' writes. An fsync
-  waits as in an M/M/1 queue: hardly at all at PD's default store limit, but for long when the volume is nearly busy.
+  waits as in an M/M/1 queue: briefly at PD's default store limit, but for long when the volume is nearly busy.
 - The block cache fills steadily until it reaches its capacity.
 """
 
@@ -17,7 +17,7 @@ from typing import Any
 from drillyard.system import environment
 
 VOLUME_BYTES_PER_S = 125 << 20  # the baseline throughput of a common cloud volume
-SERVICE_S = 0.08  # the time that the volume needs for one 10 MiB batch of a snapshot
+SERVICE_S = 0.2  # the time that the volume needs for one 25 MiB batch of a snapshot
 MAX_UTILISATION = 0.9
 AVERAGING_S = 10.0  # the time constant of the utilisation's moving average
 CACHE_FILL_BYTES_PER_S = 8 << 20

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from typing import Any
 
+from drillyard.health.metric_scrapes import build_time_series
 from drillyard.model.shift_rules import FALSE_ALARM
 from drillyard.operators.builtin.shifts.desk import Desk, Duty
 from drillyard.operators.builtin.shifts.prevention import shrink_cache
 
 SLOW_MS, SLOW_APPEND_S = 110, 0.25
-RECHECK_S = 40
+RECHECK_S = 35
+APPEND_TIME = "tikv_raftstore_append_log_duration_seconds"
 RECENT_START_S = 60
 
 
@@ -84,7 +86,7 @@ async def find_degraded_stores(desk: Desk) -> list[str]:
     suspects = [
         name
         for name in sorted(calls, key=lambda name: -badness[name])
-        if ((calls[name]["max_ms"] or 0) > SLOW_MS or badness[name] >= 1000)
+        if ((calls[name]["max_ms"] or 0) > 3 * SLOW_MS or badness[name] > SLOW_MS)
         and name not in desk.evicted
         and not desk.was_down_recently(name)
     ]
@@ -115,8 +117,17 @@ async def _check_links(desk: Desk, store: str) -> str:
 
 
 async def _check_disk(desk: Desk, store: str) -> str:
-    appends = (await desk.metric("tikv_raftstore_append_log_duration_seconds", 30)).get(store, [0.0])
+    """Without a recent sample, as just after a network fault, read the store's metrics twice."""
+    appends = (await desk.metric(APPEND_TIME, 30)).get(store) or [await _measure_appends(desk, store)]
     return "slow-disk" if appends[-1] > SLOW_APPEND_S else ""
+
+
+async def _measure_appends(desk: Desk, store: str) -> float:
+    pages = [
+        "\n".join(await desk.call("store_api", member=store, path="/metrics", match=APPEND_TIME) or ())
+        for _ in range(2)
+    ]
+    return next((means[-1] for means in build_time_series(pages, APPEND_TIME).values()), None) or 0.0
 
 
 async def await_recovery(desk: Desk, store: str) -> Duty:
@@ -124,8 +135,4 @@ async def await_recovery(desk: Desk, store: str) -> Duty:
     while found := await _find_fault(desk, store, cause):
         cause = found
         yield RECHECK_S
-    if cause == "link-cut":  # the store's metrics could not be scraped until now
-        yield 15
-        while await _check_disk(desk, store):
-            yield RECHECK_S
     await desk.end_eviction(store)

@@ -45,7 +45,8 @@ async def watch_stores(desk: Desk) -> Duty:
         for store, status in (await desk.stores()).items():
             if status["state_name"] != "Up" or desk.was_down_recently(store):
                 continue
-            await _check_leaders(desk, store, status.get("leader_count", 0))
+            if not desk.unread:  # the news may be of a failure that explains the counts
+                await _check_leaders(desk, store, status.get("leader_count", 0))
             is_filling = parse_bytes(status["available"]) < WORRYING_FREE_SHARE * parse_bytes(status["capacity"])
             if is_filling and store not in cleaned:
                 cleaned.add(store)

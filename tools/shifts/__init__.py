@@ -1,0 +1,1 @@
+"""Measures the built-in operators on shifts, and generates the tables of docs/internals/shifts.md."""

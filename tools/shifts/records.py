@@ -1,0 +1,43 @@
+"""The recorded results of shifts, one JSON line per trial."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import msgspec
+
+from drillyard.drills import catalogue
+from drillyard.drills.run import GradedTrial
+
+PATH = Path(__file__).resolve().parents[2] / "bench" / "results" / "shifts.jsonl"
+
+
+class Record(msgspec.Struct, frozen=True, omit_defaults=True):
+    operator: str
+    level: int
+    seed: int
+    generator: str  # the level's hash, which changes with the generator
+    score: float | None  # None for a void trial
+    failed_events: tuple[str, ...]
+    harms: int
+    cpu_s: tuple[float, ...] = ()  # the CPU time used by the start, by every tenth minute, and by the end
+    peak_mb: int = 0
+
+
+def from_trial(trial: GradedTrial, operator: str) -> Record:
+    header, grade = trial.trial, trial.grade
+    failed = tuple(event.name for event in grade.events if event.reasons)
+    level, generator = catalogue.SHIFT_LEVELS[header.drill], catalogue.hash_of(header.drill)
+    return Record(operator, level, header.seed, generator, grade.score, failed, len(grade.harm))
+
+
+def read_current() -> dict[tuple[str, int, int], Record]:
+    """Return the latest record for each operator, level and seed, leaving out those of other generators."""
+    current = {catalogue.hash_of(name) for name in catalogue.SHIFT_LEVELS}
+    found = msgspec.json.Decoder(Record).decode_lines(PATH.read_bytes()) if PATH.exists() else []
+    return {(one.operator, one.level, one.seed): one for one in found if one.generator in current}
+
+
+def append(record: Record) -> None:
+    with PATH.open("ab") as file:
+        file.write(msgspec.json.encode(record) + b"\n")
