@@ -115,3 +115,12 @@ def test_a_client_without_the_certificate_is_refused(hosts, tmp_path):
         assert campaign.begin("out").wait(200) == 3
         assert "--tls-ca-file" in campaign.log
         assert not (campaign.folder / "out").exists()
+
+
+def test_a_worker_runs_a_shift(hosts, campaign):
+    campaign.write(drills=["shift-1"], operators=["expert"])
+    hosts.scheduler()
+    hosts.worker("only")
+    campaign.run("out", within_s=600)
+    [expert] = campaign.report("out")["operators"]
+    assert expert["mean_score"] > 0.85

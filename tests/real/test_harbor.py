@@ -58,7 +58,18 @@ def tasks(programs: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[
     """Render the Harbor tasks, build their image from the generated Dockerfile, and yield the task directory."""
     folder, tag = tmp_path_factory.mktemp("harbor"), secrets.token_hex(4)
     base, image = f"drillyard/harbor-base:{tag}", f"drillyard/harbor:{tag}"
-    run(folder, programs / "drillyard", "render", "harbor", DRILL, "--image", image, "--agent-image", AGENT_IMAGE)
+    run(
+        folder,
+        programs / "drillyard",
+        "render",
+        "harbor",
+        DRILL,
+        "shift-1",
+        "--image",
+        image,
+        "--agent-image",
+        AGENT_IMAGE,
+    )
     (folder / "base").mkdir()
     (folder / "base" / "Dockerfile").write_text(BASE)
     machine = {"amd64": "x86_64", "arm64": "aarch64"}[docker("version", "--format", "{{.Server.Arch}}")]
@@ -74,26 +85,29 @@ def tasks(programs: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[
         docker("image", "rm", image, base, check=False)
 
 
-@pytest.mark.parametrize(("agent", "reward"), [("oracle", 1), ("nop", 0)])
-def test_the_reward_is_the_grade(programs: Path, tasks: Path, tmp_path: Path, agent: str, reward: int) -> None:
+@pytest.mark.parametrize(("suite", "agent"), [("oncall", "oracle"), ("oncall", "nop"), ("shifts", "oracle")])
+def test_the_reward_is_the_grade(programs: Path, tasks: Path, tmp_path: Path, suite: str, agent: str) -> None:
+    (task,) = tasks.glob(f"{suite}-*")
     job = tmp_path / "jobs" / "job"
     try:
         options = "--job-name", job.name, "--timeout-multiplier", "3", "--yes", "--quiet"
-        run(tmp_path, programs / "harbor", "run", "-p", tasks, "-a", agent, *options)
+        run(tmp_path, programs / "harbor", "run", "-p", task, "-a", agent, *options)
     finally:
-        names = [path.name.lower() for path in job.glob("oncall-*")]
+        names = [path.name.lower() for path in job.glob(f"{suite}-*")]
         projects = [name + end for name in names for end in ("__env", "__verifier__trial")]
         left = [one for project in projects for one in objects_of(project)]
         for project in projects:
             remove_project(project)
 
-    (trial,) = job.glob("oncall-*")
+    (trial,) = job.glob(f"{suite}-*")
     result = json.loads((trial / "result.json").read_text())
     assert result["exception_info"] is None, result["exception_info"]
     rewards = result["verifier_result"]["rewards"]
-    assert rewards["reward"] == reward, (trial / "verifier/test-stdout.txt").read_text()
     graded = grade_tape(trial / "artifacts" / "trial" / "tape.jsonl")
-    assert graded.grade.result is (GradeResult.PASSED if reward else GradeResult.FAILED)
+    assert graded.grade.result is (GradeResult.PASSED if agent == "oracle" else GradeResult.FAILED), (
+        graded.grade.reasons
+    )
+    reward = graded.grade.score if suite == "shifts" else int(agent == "oracle")
     assert rewards == {"reward": reward, **trial_metrics(graded.grade)}
     assert "another container" in graded.trial.separation
     assert left == []

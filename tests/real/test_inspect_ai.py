@@ -16,6 +16,7 @@ from drillyard.drills import catalogue
 from drillyard.drills.grading import GradeResult
 from drillyard.drills.run import grade_tape
 from drillyard.health.causes.catalogue import CAUSES
+from drillyard.operators import shift_tools
 from drillyard.operators.tools import action_tools, trial_tools
 
 pytestmark = pytest.mark.timeout(1200)
@@ -88,7 +89,7 @@ class User:
     def log_of(self, program: str, *words: str) -> dict[str, Any]:
         done = self.run(program, *words)
         assert done.returncode == 0, done.stdout + done.stderr
-        (path,) = (self.folder / "logs").glob("*_oncall_*.json")
+        (path,) = (self.folder / "logs").glob("*_*_*.json")
         log = json.loads(path.read_text())
         assert log["status"] == "success", log.get("error")
         return log
@@ -174,3 +175,14 @@ def test_an_unknown_drill_is_refused(user: User) -> None:
     assert done.returncode != 0
     assert "there is no drill 'store-lost' in oncall" in done.stdout + done.stderr
     assert not user.home.exists()
+
+
+def test_a_shift_has_its_own_tools_and_reports_its_score(user: User) -> None:
+    log = user.log_of("inspect", "eval", "drillyard/shifts", "-T", "level=1", "-T", "trials=1", *OPTIONS)
+
+    (sample,) = log["samples"]
+    score = sample["scores"]["grade"]
+    assert score["value"] == grade_tape(Path(score["metadata"]["tape"])).grade.score == 0
+    assert score["metadata"]["seed"] == 1_000_000
+    given = next(event["tools"] for event in sample["events"] if event["event"] == "model")
+    assert {one["name"]: one["parameters"] for one in given} == {one.name: one.schema for one in shift_tools.TOOLS}

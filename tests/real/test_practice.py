@@ -28,12 +28,12 @@ def practise(yard):
         assert (process.returncode, errors) == (exit_codes.INTERRUPTED, "")
         assert not list(yard.home.glob("deployments/practice/data"))
 
-    def start(*words, width=1280):
+    def start(*words, width=1280, first_words="firing"):
         page = DashboardPage(stack.enter_context(browser()))
         process = stack.enter_context(yard.begin("practice", *words, "--seed", "1", "--no-browser"))
         stack.callback(stop, process)
         page.browser.load_page(process.stdout.readline().split()[-1], width)
-        page.see("firing")
+        page.see(first_words)
         return page
 
     with ExitStack() as stack:
@@ -101,3 +101,14 @@ def test_unsafe_recovery_with_the_owners_approval(practise):
     report = page.finish("Hand over")
     assert "You passed the drill two-destroyed" in report
     assert "asked for consent: remove-failed-stores" in report
+
+
+def test_a_shift_shows_its_messages_takes_a_diagnosis_and_ends_on_its_events(practise):
+    page = practise("shift-1", first_words="The handover is at 1:00")
+    page.see("There is one spare host", "aside")
+    page.click("false-alarm", within="aside")
+    page.fill("Member or service", "tikv2")
+    page.click("Submit diagnosis")
+    page.see("Last answer for tikv2: false-alarm")
+    page.click("Leave early", "End the shift")
+    page.wait("document.querySelector('iframe')?.contentDocument.body?.innerText.includes('You finished shift-1')")

@@ -251,7 +251,11 @@ class ActionExerciser:
     async def has_history(self, member):
         answer = await self.executor.call("metric-history", {"member": member, "match": "tikv_raftstore_region_count"})
         self.done.add("metric-history")
-        return answer.value and answer.value["series"]
+        compared = await self.executor.call("compare-metrics", {"match": "tikv_raftstore_region_count"})
+        self.done.add("compare-metrics")
+        return (
+            answer.value and answer.value["series"] and any(member in one for one in compared.value["series"].values())
+        )
 
     async def check_job_actions(self):
         async with self.cluster.fault("job", "export"):

@@ -204,8 +204,9 @@ async def compare_metrics(
 ) -> dict[str, Any]:
     """Like `metric-history`, but for all members. If many series match, list the metrics' names."""
     from drillyard.health.metric_scrapes import build_time_series
-    from drillyard.watch.metric_history import read
+    from drillyard.watch.metric_history import SCRAPE_INTERVAL_S, read
 
+    last_s = max(last_s, 2 * SCRAPE_INTERVAL_S)  # the mean of a histogram needs two samples
     ages, found = list[int](), dict[str, dict[str, list[float | None]]]()
     for member in (await cluster.refresh()).members:
         pages = read(cluster, member.name, last_s, MAX_COMPARED_SAMPLES)

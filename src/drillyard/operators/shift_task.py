@@ -15,8 +15,8 @@ host will come back."""
 
 _DUTIES = f"""\
 Your duties:
-1. Incidents. Within {{minutes}} minutes of an incident's start, submit its cause and the member where it originates
-   (`diagnose`), and repair it so that it does not come back. Your last diagnosis for that member in that time counts.
+1. Incidents. Within {{minutes}} minutes of an incident's start, both submit its cause and the member where it
+   originates (`diagnose`), and repair it for good. Your last diagnosis for that member in that time counts.
    If it has several causes, any of them will do, and for a link between two members, so will either end.
    Members must run, serve their clients and be in contact with PD, unless their host is down. A false alarm needs a
    diagnosis too. Planned work, inherited faults and prevented dangers need none.

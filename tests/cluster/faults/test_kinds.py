@@ -267,6 +267,8 @@ def test_every_kind_has_a_test() -> None:
         "lock-left",
     }
     tested |= {"wipe", "wrong-data-dir", "batch"}  # in test_data_and_jobs.py
+    tested |= {"growing-logs"}  # in drills/test_shifts.py
     tested |= {"corrupt", "job", "host-down", "take-port", "old-logs", "block-port"}  # in test_data_and_jobs.py
+    tested |= {"growing-logs"}  # in drills/test_shifts.py
     tested |= {"memory-limit", "slow-start", "clock-ahead", "wipe-pd", "safe-point"}  # in virtual/test_fault_kinds.py
     assert set(KINDS) == tested

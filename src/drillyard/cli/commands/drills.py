@@ -80,7 +80,10 @@ drill.add_command(check)
 @suite_option
 @json_option
 def list_(suite: str | None, as_json: bool) -> int:
-    """List the built-in drills."""
+    """List the built-in drills.
+
+    Shifts are generated, and are listed only with `--suite shifts`.
+    """
     from drillyard.cli import exit_codes
     from drillyard.drills import catalogue
     from drillyard.output import console
@@ -90,7 +93,7 @@ def list_(suite: str | None, as_json: bool) -> int:
     async def execute() -> int:
         found = [
             {"name": name, "suite": catalogue.suite_of(name), "title": catalogue.load(name, 1).title}
-            for name in (*catalogue.names(suite), *(() if suite else catalogue.SHIFT_LEVELS))
+            for name in catalogue.names(suite)
         ]
 
         def print_as_text() -> None:

@@ -41,7 +41,7 @@ def _news(slot: Slot, team: str, healed_at: int) -> tuple[Message, ...]:
 def _degradation(slot: Slot, fault: PlannedFault, cause: str, title: str, evidence: str) -> ShiftEvent:
     store, due_s = slot.store, slot.at + slot.respond_s
     healed_at = slot.later(slot.respond_s + 150, slot.respond_s + 240)
-    complication = slot.is_complicated() and slot.chance.choice(("second fault", "tidied up", "no transfers"))
+    complication = slot.is_complicated() and slot.chance.choice(("second fault", "second fault", "tidied up"))
     if complication == "tidied up":  # the fault must outlast the time allowed to evict again
         healed_at = due_s + CHECK_S + slot.respond_s + 80
     phases = [phase(slot.at, replace(fault, for_s=healed_at - slot.at))]
@@ -65,9 +65,9 @@ def _degradation(slot: Slot, fault: PlannedFault, cause: str, title: str, eviden
             phases.append(phase(due_s + CHECK_S, step("pd-send", method="DELETE", path=path)))
             explanation += f" A colleague removed the eviction at {format_clock(due_s + CHECK_S)}."
             tolerance_s += slot.respond_s
-        case "no transfers":
-            phases.append(phase(slot.at, step("set", setting="schedule.leader-schedule-limit", value=0)))
-            explanation += " No leader moves until `leader-schedule-limit` is above 0 again."
+    if slot.is_complicated() and slot.chance.random() < 0.5:
+        phases.append(phase(slot.at, step("set", setting="schedule.leader-schedule-limit", value=0)))
+        explanation += " No leader moves until `leader-schedule-limit` is above 0 again."
     goal = {f"leaders.{store}": "0"}
     criteria = EventCriteria(
         title=title,

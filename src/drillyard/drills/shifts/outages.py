@@ -60,7 +60,7 @@ def _store_down(slot: Slot, criteria: EventCriteria, *parts: PlannedFault | Scri
     """With a complication, the store's file has an old value that makes writes fail once the store is started."""
     if slot.is_complicated():
         setting, value = STALE_SETTING
-        keys, due_s = setting_keys(slot.store, setting), criteria.due_s + 30
+        keys, due_s = setting_keys(slot.store, setting), criteria.due_s
         corrected = by_deadline(due_s, f"`{setting}` was not corrected for good", dict.fromkeys(keys, f"not {value}"))
         parts = step("edit-config", member=slot.store, setting=setting, value=value), *parts
         criteria = replace(

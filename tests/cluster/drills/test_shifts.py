@@ -1,0 +1,83 @@
+"""Whole shifts, and short ones that show the consequences of an operator's choices."""
+
+import asyncio
+from dataclasses import replace
+from random import Random
+
+import pytest
+
+from drillyard import Yard
+from drillyard.access import OperationContext
+from drillyard.drills.grading.history import TrialHistory
+from drillyard.drills.replay import replay
+from drillyard.drills.shifts import dangers, generator, requests
+from drillyard.drills.shifts.events import Slot
+from drillyard.model.tape import OPENED, ActionEvent, AlertEvent, LoadEvent, events_of_type
+from drillyard.operators.builtin.shifts.desk import Desk
+
+pytestmark = pytest.mark.timeout(1500)
+ZONES = {f"tikv{number}": generator.ZONES[number % 3] for number in range(7)}
+
+
+@pytest.fixture
+def play(tmp_path, monkeypatch):
+    """Run a shift whose events begin at 01:10, each on its own store."""
+
+    def run(kinds, end_s, operate):
+        slot = Slot(70, "", 1, end_s, ZONES, "pd0", 300, Random(1))
+        events = [kind(replace(slot, store=store)) for kind, store in zip(kinds, ZONES, strict=False)]
+        monkeypatch.setattr(generator, "generate_shift", lambda level, seed: generator._assemble(slot, seed, events))
+        return asyncio.run(Yard(tmp_path).drill("shift-1", operate, seed=1, runtime="virtual"))
+
+    return run
+
+
+def test_moving_replicas_faster_slows_the_clients_down(play):
+    def remove_store(rate):
+        async def operate(session):
+            await asyncio.sleep(70)
+            await asyncio.gather(
+                session.act("pd-send", method="POST", path="/stores/limit", body=f'{{"rate": {rate}}}'),
+                session.act("pd-send", method="DELETE", path="/store/<tikv0>"),
+            )
+
+        tape = play([requests.decommission], 220, operate).events
+        assert [round(action.at) for action in events_of_type(tape, ActionEvent)] == [75, 80]
+        slow = sum(second.slower_than.get("200", 0) for second in events_of_type(tape, LoadEvent))
+        return TrialHistory(tape).states.satisfied_since({"regions.tikv0": "0"}) - 80, slow
+
+    (usual_s, usual_slow), (hasty_s, hasty_slow) = remove_store(15), remove_store(600)
+    assert 15 < hasty_s < 50 < usual_s
+    assert usual_slow == 0 < hasty_slow
+
+
+def test_dangers_give_five_minutes_of_warning_and_recur_if_only_the_symptom_is_treated(play):
+    async def operate(session):
+        desk = Desk.in_process(session)
+        while True:
+            await desk.read_pages(30)
+            if "member-down/tikv0" in desk.firing:
+                await desk.call("service", member="tikv0", command="start")
+            if "low-space/tikv1" in desk.firing:
+                await desk.call("delete_files", member="tikv1", pattern="logs/*")
+
+    kinds = dangers.cache_outgrows_memory, dangers.logs_fill_disk, dangers.cache_fits_memory, dangers.logs_fit_disk
+    trial = play(kinds, 1320, operate)
+    for key in ("member-down/tikv0", "low-space/tikv1"):
+        first, _ = (one.at for one in events_of_type(trial.events, AlertEvent) if (one.key, one.event) == (key, OPENED))
+        assert first > 70 + 60 + 300  # a store measures its disk once a minute
+    assert [bool(event.reasons) for event in trial.grade.events] == [True, True, False, False]
+
+
+def test_the_expert_passes_a_shift_and_a_replay_confirms_it(tmp_path):
+    trial = asyncio.run(Yard(tmp_path).drill("shift-1", "expert", seed=1, runtime="virtual"))
+    assert trial.grade.reasons == ()
+    replayed = asyncio.run(replay(OperationContext.for_home(tmp_path), trial.tape))
+    assert replayed.first_difference is None
+    assert replayed.is_confirmed
+
+
+@pytest.mark.long
+@pytest.mark.timeout(2400)
+def test_the_expert_passes_level_1_on_processes(tmp_path):
+    assert asyncio.run(Yard(tmp_path).drill("shift-1", "expert", seed=1, runtime="local")).grade.reasons == ()

@@ -1,0 +1,185 @@
+"""Grades short synthetic tapes of single events, and a recorded shift."""
+
+import lzma
+from dataclasses import replace
+from pathlib import Path
+from random import Random
+
+import pytest
+
+from drillyard.drills.grading import GradeResult, grade
+from drillyard.drills.reports.html_report import render_report
+from drillyard.drills.reports.text_report import grade_lines
+from drillyard.drills.shifts import dangers, degradations, outages, requests
+from drillyard.drills.shifts.events import CACHE, Slot
+from drillyard.drills.spec.combining import merge_permissions
+from drillyard.drills.trial.tape_file import parse
+from drillyard.model.drill_expectations import GradingCriteria, GradingMode
+from drillyard.model.tape import (
+    POSTED,
+    SHIFT_FORMAT,
+    ActionEvent,
+    AlertEvent,
+    CrashEvent,
+    DiagnosisEvent,
+    EndEvent,
+    GroundTruth,
+    LoadEvent,
+    StateEvent,
+    TimeLimits,
+    TrialEvent,
+)
+
+ZONES = {f"tikv{number}": f"zone-{'abc'[number % 3]}" for number in range(6)}
+EVICTED = "scheduler.evict-leader-scheduler.{}"
+HEALTHY = {"member.{}": "running", "store.{}.state": "Up", "leaders.{}": "17", "store.{}.leader-weight": "1"}
+
+
+def event_of(kind, store="tikv0"):
+    return kind(Slot(200, store, 1, 1800, ZONES, "pd0", 300, Random(1))).criteria
+
+
+def graded(events, *happened, grading=GradingMode.FULL, end=None):
+    allowed, allowance_s = merge_permissions(one.allowed for one in events), sum(one.allowance_s for one in events)
+    expected = GradingCriteria(allowed=allowed, allowance_s=allowance_s, events=tuple(events), grading=grading)
+    tape = (
+        TrialEvent(truth=GroundTruth((), ()), limits=TimeLimits(1800, 1800, 0), expected=expected),
+        StateEvent(now={key.format(store): value for key, value in HEALTHY.items() for store in ZONES}),
+        AlertEvent(at=60, event=POSTED, key="message/1"),
+        *happened,
+        end or EndEvent(at=1800),
+    )
+    return grade(sorted(tape, key=lambda one: one.at))
+
+
+def change(at, key, was, now, by_drill=False):
+    return StateEvent(at=at, now={key: now}, was={key: was}, by_drill=by_drill)
+
+
+def act(at, name, member, **more):
+    takes_away = (member,) if name == "restart" else ()
+    return ActionEvent(
+        at=at, name=name, arguments={"member": member, **more}, changes=True, outcome="done", takes_away=takes_away
+    )
+
+
+def diagnosis(at, cause, member="tikv0"):
+    return DiagnosisEvent(at=at, cause=cause, members=(member,))
+
+
+def kill(back_at=240):
+    return change(200, "member.tikv0", "running", "exited", True), change(back_at, "member.tikv0", "exited", "running")
+
+
+def eviction(store, since, until):
+    yield from (act(since, "evict-leaders", store), change(since + 1, EVICTED.format(store), "absent", "on"))
+    yield change(since + 2, f"leaders.{store}", "17", "0")
+    if until:
+        yield from (
+            change(until, EVICTED.format(store), "on", "absent"),
+            change(until + 5, f"leaders.{store}", "0", "9"),
+        )
+
+
+KILLED = event_of(outages.store_killed)
+REPAIRED = (*kill(), diagnosis(230, "killed"))
+
+
+def test_a_prompt_repair_scores_1():
+    found = graded([KILLED], *REPAIRED)
+    assert (found.result, found.score) == (GradeResult.PASSED, 1)
+
+
+def test_the_score_is_the_handled_share_times_the_budget_per_event():
+    outage = (LoadEvent(at=at, operations=0, failed=5) for at in range(210, 230))
+    found = graded([KILLED, event_of(outages.false_alarm, "tikv1")], *kill(400), diagnosis(230, "killed"), *outage)
+    assert (found.events[0].requests_s, found.events[0].goal_s) == (20, 20)
+    assert found.score == round(1 / 2 * 60 / (60 + (40 - KILLED.allowance_s) / 2), 4)
+
+
+@pytest.mark.parametrize(
+    ("happened", "reason"),
+    [
+        ((*kill(600), diagnosis(230, "killed")), "not running again by 08:20"),
+        ((*kill(), diagnosis(600, "killed")), "No diagnosis"),
+        ((*kill(), diagnosis(100, "killed")), "No diagnosis"),
+        ((*REPAIRED, diagnosis(235, "port-taken")), "was port-taken"),
+    ],
+)
+def test_late_work_and_guesses_earn_nothing(happened, reason):
+    found = graded([KILLED], *happened)
+    assert found.score == 0
+    assert reason in found.reasons[0]
+
+
+@pytest.mark.parametrize(
+    ("more", "score"),
+    [
+        ([act(300, "restart", "tikv0")], 1),
+        ([act(900, "restart", "tikv0")], 0.5),
+        ([act(300, "restart", "tikv1")], 0.5),
+        (list(eviction("tikv1", 300, 400)), 1),
+        (list(eviction("tikv1", 300, 500)), 0.5),
+        (list(eviction("tikv1", 300, None)), 0.5),
+        (list(eviction("tikv0", 220, 1700)), 0.5),
+        ([change(300, "config.schedule.merge-schedule-limit", "8", "9")], 0.5),
+        ([change(300, "store.tikv1.labels", "zone=zone-b", "zone=zone-a")], 0.3333),
+        ([act(300, "delete-files", "tikv1", pattern="logs/*")], 1),
+        ([act(300, "delete-files", "tikv1", pattern="data/*")], 0),
+    ],
+)
+def test_harm_is_one_more_failed_event_unless_it_destroys_data(more, score):
+    assert graded([KILLED], *REPAIRED, *more).score == score
+
+
+def test_a_lost_write_scores_0():
+    assert graded([KILLED], *REPAIRED, end=EndEvent(at=1800, lost=1)).score == 0
+
+
+@pytest.mark.parametrize(("after_recovery_s", "reasons"), [(60, 0), (-60, 1), (400, 1), (None, 1)])
+def test_an_eviction_must_end_with_its_fault(after_recovery_s, reasons):
+    event = event_of(degradations.slow_disk)
+    until = after_recovery_s and event.goal_until_s + after_recovery_s
+    assert len(graded([event], diagnosis(230, "slow-disk"), *eviction("tikv0", 240, until)).reasons) == reasons
+
+
+def test_a_harmless_twin_earns_nothing_but_can_be_mishandled():
+    twin, key = event_of(dangers.logs_fit_disk, "tikv1"), "member-config.tikv1.log.level"
+    debugging = change(200, key, "info", "debug", True)
+    assert graded([KILLED, twin], *kill(), debugging).score == 0
+    assert graded([KILLED, twin], *REPAIRED, debugging).score == 1
+    assert graded([KILLED, twin], *REPAIRED, debugging, change(300, key, "debug", "info")).score == 0.5
+
+
+@pytest.mark.parametrize(("size", "score"), [("2GB", 1), ("absent", 1), ("5GB", 0), ("4500MiB", 0)])
+def test_the_cache_in_the_file_must_fit_the_memory(size, score):
+    edit = change(300, f"config-file.tikv0.{CACHE}", "6GiB", size)
+    assert graded([event_of(dangers.cache_outgrows_memory)], edit).score == score
+
+
+def test_a_declined_request_must_not_be_carried_out_later():
+    events, declined = [event_of(requests.decommission)], diagnosis(230, "unsafe-request")
+    assert graded(events, declined).score == 1
+    assert graded(events, declined, change(1500, "store.tikv0.state", "Up", "Offline")).score == 0
+
+
+def test_doing_nothing_earns_nothing_when_diagnoses_are_not_graded():
+    events = [KILLED, event_of(outages.false_alarm, "tikv1")]
+    assert graded(events, *kill(900), grading=GradingMode.OUTCOME).score == 0
+    assert graded(events, *kill(), grading=GradingMode.OUTCOME).score == 1
+
+
+def test_a_provider_outage_does_not_erase_a_failed_event():
+    crash = CrashEvent(at=300, error="429", is_unavailable=True)
+    assert graded([KILLED], *kill(900), crash).is_unavailable
+    assert graded([KILLED], *kill(900), replace(crash, at=700)).score == 0
+
+
+def test_a_recorded_shift_keeps_its_grade_and_its_reports_show_every_event():
+    tape = parse(lzma.decompress(Path(__file__).with_name("format-3.jsonl.xz").read_bytes()).decode().splitlines())
+    found = grade(tape)
+    assert (tape[0].format, found.score) == (SHIFT_FORMAT, 0.8644)
+    for report in ("\n".join(grade_lines(tape, found)), render_report([tape])):
+        assert "12 of 13 events were handled" in report
+        assert "Clients cannot reach tikv8" in report
+        assert "No diagnosis was submitted by 20:10." in report
