@@ -69,6 +69,7 @@ nav:
       - Evaluate an agent: guides/evaluate-an-agent.md
       - Run existing agents: guides/run-existing-agents.md
       - Compare agents: guides/compare-agents.md
+      - Run on-call shifts: guides/shifts.md
       - Configure the topology: guides/topology.md
       - Run on Docker Compose: guides/docker-compose.md
       - Run on Kubernetes: guides/kubernetes.md
@@ -91,6 +92,7 @@ nav:
   - Internals:
       - Measured results: internals/results.md
       - Real servers: internals/real-servers.md
+      - Shift results: internals/shifts.md
       - Diagnosis accuracy: internals/diagnosis-accuracy.md
       - Health checks: internals/health-checks.md
       - Virtual time: internals/virtual-time.md
