@@ -218,6 +218,8 @@ async def compare_metrics(
             found.setdefault(series, {})[member.name] = values
     names = sorted({series.removeprefix("mean of ").partition("{")[0] for series in found})
     if len(found) > MAX_COMPARED_SERIES and len(names) > 1:
-        return with_note({"names": names}, "Too many series match, so only names are shown; use one of them as `match`.")
+        return with_note(
+            {"names": names}, "Too many series match, so only names are shown; use one of them as `match`."
+        )
     note = describe_cut(len(found), MAX_COMPARED_SERIES, "series")
     return with_note({"ago_s": ages, "series": dict(list(found.items())[:MAX_COMPARED_SERIES])}, note)

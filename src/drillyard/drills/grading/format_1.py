@@ -49,6 +49,7 @@ CAUSES_BY_FAULT = {  # fault kind -> accepted causes
     "corrupt": ("data-corrupted",),
     "host-down": ("host-down",),
     "take-port": ("port-taken",),
+    "growing-logs": ("disk-full", "low-space"),
     "old-logs": ("disk-full", "low-space"),
     "block-port": ("pd-leader-unreachable", "link-cut"),
     "job": ("hot-key", "entry-too-large", "hot-region", "write-stall", "bulk-import", "pd-quota-full"),

@@ -109,6 +109,7 @@ ACTIVE_FAULTS = {
     "slow-start": "{} is still slow to start",
     "host-down": "{}'s host is still down",
     "take-port": "{}'s port is still held by another process",
+    "growing-logs": "{} can still fill its disk with logs",
     "old-logs": "{}'s disk is still full of old logs",
     "memory-limit": "{}'s memory is still limited",
     "clock-ahead": "{}'s clock is still ahead",
