@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 
 from drillyard.drills.grading import EventGrade, Grade
 from drillyard.drills.reports.trial_view import status_label
+from drillyard.evidence.report.components import render_inline_code
 from drillyard.html.markup import Html, el, table
 from drillyard.model.drill_expectations import EventCriteria
 from drillyard.model.shift_rules import format_clock
@@ -39,11 +40,17 @@ def render_events(grade: Grade, criteria: Sequence[EventCriteria]) -> Html:
 
     rows = []
     for event, expected in zip(grade.events, criteria, strict=True):
-        reasons = (el("div", reason, class_="bad") for reason in event.reasons)
+        reasons = (el("div", *render_inline_code(reason), class_="bad") for reason in event.reasons)
         cells = (
             el("td", format_clock(event.starts_s), class_="time"),
             el("td", status_label(_result(event), "bad" if event.reasons else "good")),
-            el("td", el("b", event.title), *reasons, el("div", expected.explanation, class_="soft"), class_="say"),
+            el(
+                "td",
+                el("b", event.title),
+                *reasons,
+                el("div", *render_inline_code(expected.explanation), class_="soft"),
+                class_="say",
+            ),
         )
         rows.append(el("tr", *cells, *amounts(event.requests_s, event.goal_s, event.allowance_s)))
     rest = el("td", UNATTRIBUTED, class_="say")
