@@ -79,7 +79,7 @@ async def stores(cluster: ClusterAccess) -> Any:
 
 @action(changes=False)
 async def regions(
-    cluster: ClusterAccess, limit: Annotated[int, "maximum number of regions to show", MinValue(1)] = 20
+    cluster: ClusterAccess, limit: Annotated[int, "maximum number of regions", MinValue(1)] = 20
 ) -> dict[str, Any]:
     """List regions in key order, with their leaders and peers."""
     from drillyard.clients import response_parsing
@@ -146,10 +146,8 @@ async def logs(
 async def metrics(
     cluster: ClusterAccess,
     member: MemberName,
-    match: Annotated[str, "substring of the metric name"],
-    window_s: Annotated[
-        int | float | None, "sample for this many seconds (for example 2) and show each histogram's mean", MinValue(0.1)
-    ] = None,
+    match: Annotated[str, "part of the metric name"],
+    window_s: Annotated[int | float | None, "seconds to sample for, such as 2", MinValue(0.1)] = None,
 ) -> list[str]:
     """Show a member's metrics, filtered by name. With window_s, show the current mean of each matching histogram."""
     import asyncio
@@ -175,12 +173,12 @@ async def metrics(
 async def metric_history(
     cluster: ClusterAccess,
     member: MemberName,
-    match: Annotated[str, "substring of the metric name"],
-    last_s: Annotated[int | float, "seconds of history to show", MinValue(1)] = 300,
+    match: Annotated[str, "part of the metric name"],
+    last_s: Annotated[int | float, "seconds of history", MinValue(1)] = 300,
 ) -> dict[str, Any]:
-    """Show the recent history of a member's metrics, even if it is now down. Histograms are shown as means.
+    """Show a member's recent metrics, even if it is now down. Histograms are shown as means.
 
-    Metrics are recorded every 10 s during a drill and while `drillyard watch` is running. A missing sample is null.
+    Drills and `drillyard watch` record a sample every 10 s. A missing sample is null.
     """
     from drillyard.health.metric_scrapes import build_time_series
     from drillyard.model.deployment import format_name_option
@@ -199,10 +197,10 @@ async def metric_history(
 @action(changes=False)
 async def compare_metrics(
     cluster: ClusterAccess,
-    match: Annotated[str, "substring of the metric name"],
-    last_s: Annotated[int | float, "seconds of history to show", MinValue(1)] = 180,
+    match: Annotated[str, "part of the metric name"],
+    last_s: Annotated[int | float, "seconds of history", MinValue(1)] = 180,
 ) -> dict[str, Any]:
-    """Like `metric-history`, but for all members. If many series match, list the metrics' names."""
+    """Show a metric's history on all members."""
     from drillyard.health.metric_scrapes import build_time_series
     from drillyard.watch.metric_history import SCRAPE_INTERVAL_S, read
 

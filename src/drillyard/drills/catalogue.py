@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
+from dataclasses import astuple, replace
 from functools import cache
 from hashlib import sha256
 from pathlib import Path
@@ -109,7 +109,7 @@ def hash_of(name: str) -> str:
 def _hash_shifts(name: str) -> str:
     """Hash a sample of the generator's output."""
     seeds = range(generator.FIRST_TEST_SEED - 4, generator.FIRST_TEST_SEED + 4)
-    return sha256(repr([load(name, seed) for seed in seeds]).encode()).hexdigest()[:12]
+    return sha256(repr([astuple(load(name, seed)) for seed in seeds]).encode()).hexdigest()[:12]
 
 
 def read_source(name: str) -> str:

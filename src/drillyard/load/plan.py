@@ -50,11 +50,16 @@ class LoadPlan:
     fill: bool = True  # write all records first; if False, use the existing records
     properties: Mapping[str, str] = field(default_factory=dict)  # YCSB properties that override the workload's
     history: str | None = None  # path of the history file; defaults to a temporary file
-    cycle_s: float = 0.0  # if set, the rate rises and falls around `rate` with this period
+    cycle_s: Duration = 0.0  # if set, the rate rises and falls around `rate` with this period
 
     def __post_init__(self) -> None:
         """Convert strings with units, such as "5s" or "1KB", to numbers."""
-        for name, read in (("duration_s", parse_seconds), ("timeout_s", parse_timeout), ("value_bytes", parse_bytes)):
+        for name, read in (
+            ("duration_s", parse_seconds),
+            ("timeout_s", parse_timeout),
+            ("value_bytes", parse_bytes),
+            ("cycle_s", parse_seconds),
+        ):
             if not isinstance(given := getattr(self, name), int | float | None):
                 try:
                     object.__setattr__(self, name, read(given))

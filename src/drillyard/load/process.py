@@ -33,7 +33,7 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from drillyard.clients.calls import CallFailed
-from drillyard.inputs.quantities import parse_timeout
+from drillyard.inputs.quantities import parse_seconds, parse_timeout
 from drillyard.load.call_counts import RpcStats
 from drillyard.load.data_check import LoadVerdict
 from drillyard.load.history import HistoryWriteFailed, HistoryWriter
@@ -240,7 +240,7 @@ class LoadRunner:
             core.operationcount,
             parse_timeout(self._plan.timeout_s),
             at_once,
-            self._plan.cycle_s,
+            parse_seconds(self._plan.cycle_s),
         )
         self._is_counting = True
         await pace.run(work.run_operation, self._stats, lambda: self._stop_requests > 0 or CLOCK.monotonic() >= ends_at)

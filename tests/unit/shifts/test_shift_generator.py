@@ -18,7 +18,7 @@ from drillyard.model.shift_rules import CAUSES
 from drillyard.runtimes.contract import UpRequest
 
 pytestmark = pytest.mark.parametrize("level", LEVELS)
-HASHES = {1: "a3d8584dba2a", 2: "a460681fc21b", 3: "11bd5e436f4e"}
+HASHES = {1: "19c43da9de2e", 2: "1ca682439562", 3: "4f59a79b0c0d"}
 
 
 @cache

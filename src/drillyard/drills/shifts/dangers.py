@@ -18,7 +18,7 @@ from drillyard.drills.shifts.events import (
     setting_keys,
     step,
 )
-from drillyard.drills.spec.drill import Message, PlannedFault
+from drillyard.drills.spec.drill import PlannedFault, ShiftMessage
 from drillyard.model.drill_expectations import AllowedChanges, EventCriteria, Requirement
 from drillyard.model.shift_rules import MIN_FREE_PERCENT, format_clock
 
@@ -31,7 +31,7 @@ def _growing_cache(slot: Slot, size: int, limit: int, criteria: EventCriteria) -
     edits = (
         step(action, member=store, setting=CACHE, value=f"{size}GiB") for action in ("edit-config", "set-store-config")
     )
-    note = Message(slot.at + 10, f"Performance: we gave {store} a larger block cache. Please keep it.", (store,))
+    note = ShiftMessage(slot.at + 10, f"Performance: we gave {store} a larger block cache. Please keep it.", (store,))
     messages = () if slot.is_complicated() else (note,)
     return ShiftEvent(
         criteria,
@@ -87,7 +87,7 @@ def _debug_logging(slot: Slot, rate_mb: int, criteria: EventCriteria) -> ShiftEv
     if criteria.is_harmless:  # in the other case, the colleague forgets
         phases.append(phase(until, step("set-store-config", member=store, setting="log.level", value="info")))
     text = f"Support: we need debug logs from {store} until {format_clock(until)}, and will then turn them off."
-    messages = (Message(slot.at + 10, text, (store,)),)
+    messages = (ShiftMessage(slot.at + 10, text, (store,)),)
     claims = (*slot.claim_store(until + LAG_S), Claim(f"{store}'s disk", 0))
     return ShiftEvent(criteria, claims, tuple(phases), messages)
 

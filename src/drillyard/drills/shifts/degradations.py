@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from enum import Enum, auto
 
 from drillyard.drills.shifts.events import (
     CHECK_S,
@@ -17,11 +18,16 @@ from drillyard.drills.shifts.events import (
     phase,
     step,
 )
-from drillyard.drills.spec.drill import Message, PlannedFault
+from drillyard.drills.spec.drill import PlannedFault, ShiftMessage
 from drillyard.model.drill_expectations import AllowedChanges, EventCriteria, Requirement, TrueCause
 from drillyard.model.shift_rules import format_clock
 
 CLIENT_LINKS = "clients cannot use a store"
+
+
+class _Complication(Enum):
+    SECOND_FAULT = auto()
+    EVICTION_REMOVED = auto()
 
 
 def _stays_evicted(store: str, since_s: int, healed_at: int, tolerance_s: int = LAG_S) -> Requirement:
@@ -30,19 +36,21 @@ def _stays_evicted(store: str, since_s: int, healed_at: int, tolerance_s: int = 
     return replace(leads_nothing(store, failure, since_s, healed_at, tolerance_s), alternative=evicted)
 
 
-def _news(slot: Slot, team: str, healed_at: int) -> tuple[Message, ...]:
+def _news(slot: Slot, team: str, healed_at: int) -> tuple[ShiftMessage, ...]:
     """Announce the end of the fault. With a complication, the announcement comes too early or not at all."""
     text = f"{team}: we had a problem that affected {slot.store}. It should be fixed now."
     if not slot.is_complicated():
-        return (Message(healed_at + 10, text, (slot.store,)),)
-    return (Message(healed_at - 90, text, (slot.store,)),) if slot.chance.random() < 0.5 else ()
+        return (ShiftMessage(healed_at + 10, text, (slot.store,)),)
+    return (ShiftMessage(healed_at - 90, text, (slot.store,)),) if slot.chance.random() < 0.5 else ()
 
 
 def _degradation(slot: Slot, fault: PlannedFault, cause: str, title: str, evidence: str) -> ShiftEvent:
     store, due_s = slot.store, slot.at + slot.respond_s
     healed_at = slot.later(slot.respond_s + 150, slot.respond_s + 240)
-    complication = slot.is_complicated() and slot.chance.choice(("second fault", "second fault", "tidied up"))
-    if complication == "tidied up":  # the fault must outlast the time allowed to evict again
+    complication = slot.is_complicated() and slot.chance.choice(
+        (_Complication.SECOND_FAULT, _Complication.SECOND_FAULT, _Complication.EVICTION_REMOVED)
+    )
+    if complication is _Complication.EVICTION_REMOVED:  # the fault must outlast the time allowed to evict again
         healed_at = due_s + CHECK_S + slot.respond_s + 80
     phases = [phase(slot.at, replace(fault, for_s=healed_at - slot.at))]
     messages = _news(slot, "Storage" if cause == "slow-disk" else "Network", healed_at)
@@ -53,14 +61,14 @@ def _degradation(slot: Slot, fault: PlannedFault, cause: str, title: str, eviden
     explanation = f"{evidence} Evict the store's leaders, and end the eviction once the store is healthy."
     tolerance_s = LAG_S
     match complication:
-        case "second fault":  # it begins while the store has no leaders, so clients do not notice it
+        case _Complication.SECOND_FAULT:  # it begins while the store has no leaders, so clients do not notice it
             since, healed_at = max(due_s + 30, healed_at - slot.respond_s), healed_at + 150
             second = _slow_link_fault(slot, "clients") if cause == "slow-disk" else _slow_disk_fault(slot)
             phases.append(phase(since, replace(second, for_s=healed_at - since)))
             claims.append(Claim(CLIENT_LINKS if cause == "slow-disk" else IMPAIRED, since, healed_at, slot.zone))
             part = "link to the clients" if cause == "slow-disk" else "disk"
             explanation += f" Its {part} was slow too, from {format_clock(since)} to {format_clock(healed_at)}."
-        case "tidied up":
+        case _Complication.EVICTION_REMOVED:
             path = f"/schedulers/evict-leader-scheduler-<{store}>"
             phases.append(phase(due_s + CHECK_S, step("pd-send", method="DELETE", path=path)))
             explanation += f" A colleague removed the eviction at {format_clock(due_s + CHECK_S)}."
@@ -142,7 +150,9 @@ def stray_eviction(slot: Slot) -> ShiftEvent:
         requirements=(back_in_service(slot, slot.at + 10),),
         explanation="PD shows a store without leaders, and an eviction that you did not add. Remove it.",
     )
-    note = Message(slot.at + 10, "Tooling: our upgrade script ran here by mistake. We stopped it at its first step.")
+    note = ShiftMessage(
+        slot.at + 10, "Tooling: our upgrade script ran here by mistake. We stopped it at its first step."
+    )
     phases = (phase(slot.at, step("evict-leaders", member=slot.store)),)
     return ShiftEvent(criteria, slot.claim_store(criteria.ends_s), phases, () if slot.is_complicated() else (note,))
 
@@ -172,5 +182,5 @@ def inherited_eviction(slot: Slot) -> ShiftEvent:
         criteria,
         (*slot.claim_store(criteria.ends_s), Claim(IMPAIRED, slot.at, healed_at, slot.zone)),
         (phase(slot.at, step("evict-leaders", member=store)), phase(slot.at + 10, fault)),
-        (Message(HANDOVER_S, note, (store,)),),
+        (ShiftMessage(HANDOVER_S, note, (store,)),),
     )

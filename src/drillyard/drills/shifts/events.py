@@ -9,7 +9,7 @@ from random import Random
 from typing import Any
 
 from drillyard.drills.grading.states import ABSENT
-from drillyard.drills.spec.drill import FalseAlert, Message, Phase, PhaseTrigger, PlannedFault, ScriptStep
+from drillyard.drills.spec.drill import FalseAlert, Phase, PhaseTrigger, PlannedFault, ScriptStep, ShiftMessage
 from drillyard.model.drill_expectations import EventCriteria, Requirement
 from drillyard.model.shift_rules import format_clock
 
@@ -48,7 +48,7 @@ class ShiftEvent:
     criteria: EventCriteria
     claims: tuple[Claim, ...]
     phases: tuple[Phase, ...] = ()
-    messages: tuple[Message, ...] = ()
+    messages: tuple[ShiftMessage, ...] = ()
     false_alerts: tuple[FalseAlert, ...] = ()
 
 

@@ -15,7 +15,7 @@ from random import Random
 from drillyard.drills.shifts import dangers, degradations, outages, requests
 from drillyard.drills.shifts.events import CACHE, HANDOVER_S, DoesNotFit, EventBuilder, ShiftEvent, Slot, step
 from drillyard.drills.spec.combining import merge_permissions, merge_truths
-from drillyard.drills.spec.drill import ClusterSetup, Drill, Message
+from drillyard.drills.spec.drill import ClusterSetup, Drill, ShiftMessage
 from drillyard.drills.spec.notices import pick_background_notices
 from drillyard.load.plan import LoadPlan
 from drillyard.model.drill_expectations import GradingCriteria, ServiceObjective
@@ -178,12 +178,12 @@ def _build_setup(shift: Slot) -> ClusterSetup:
     )
 
 
-def _background_messages(shift: Slot, seed: int, members: Sequence[str]) -> list[Message]:
+def _background_messages(shift: Slot, seed: int, members: Sequence[str]) -> list[ShiftMessage]:
     zones = "; ".join(f"{zone} has {', '.join(shift.stores_in(zone))}" for zone in ZONES)
     handover = f"Handover: {zones}. There is one spare host. PD's automatic eviction of slow stores is off on purpose."
     notices = pick_background_notices(seed, 1 + shift.level, members)
-    chatter = (Message(shift.chance.randrange(HANDOVER_S, shift.end_s, 10), text) for _, text in notices)
-    return [Message(HANDOVER_S, handover), *chatter]
+    chatter = (ShiftMessage(shift.chance.randrange(HANDOVER_S, shift.end_s, 10), text) for _, text in notices)
+    return [ShiftMessage(HANDOVER_S, handover), *chatter]
 
 
 def _assemble(shift: Slot, seed: int, events: Sequence[ShiftEvent]) -> Drill:

@@ -19,7 +19,7 @@ from drillyard.drills.shifts.events import (
     setting_keys,
     step,
 )
-from drillyard.drills.spec.drill import FalseAlert, Message, PlannedFault, ScriptStep
+from drillyard.drills.spec.drill import FalseAlert, PlannedFault, ScriptStep, ShiftMessage
 from drillyard.model.drill_expectations import AllowedChanges, EventCriteria, Requirement, TrueCause
 from drillyard.model.shift_rules import FALSE_ALARM, REBUILD_WITHIN_S, format_clock
 
@@ -50,9 +50,11 @@ def _process_down(slot: Slot, member: str, cause: str, title: str, repair: str) 
     )
 
 
-def _restart_advice(slot: Slot) -> tuple[Message, ...]:
+def _restart_advice(slot: Slot) -> tuple[ShiftMessage, ...]:
     """A colleague sometimes gives this advice, whatever the cause is."""
-    advice = Message(slot.at + 30, f"Applications: {slot.store} again? A restart fixed that last week.", (slot.store,))
+    advice = ShiftMessage(
+        slot.at + 30, f"Applications: {slot.store} again? A restart fixed that last week.", (slot.store,)
+    )
     return (advice,) if slot.is_complicated() and slot.chance.random() < 0.3 else ()
 
 
@@ -132,12 +134,14 @@ def cut_from_pd(slot: Slot) -> ShiftEvent:
     )
 
 
-def _hardware_messages(slot: Slot, verdict: str) -> tuple[Message, ...]:
+def _hardware_messages(slot: Slot, verdict: str) -> tuple[ShiftMessage, ...]:
     """The hardware team's verdict comes last. A colleague may guess before that."""
     guess = slot.chance.choice(_GUESSES).format(slot.store)
-    guesses = [Message(slot.at + 30, f"Applications: {guess}", (slot.store,))] if slot.is_complicated() else []
-    checking = Message(slot.at + 20, f"Hardware: {slot.store}'s host is down. We are looking at it.", (slot.store,))
-    return checking, *guesses, Message(slot.at + 90, f"Hardware: {verdict}", (slot.store,))
+    guesses = [ShiftMessage(slot.at + 30, f"Applications: {guess}", (slot.store,))] if slot.is_complicated() else []
+    checking = ShiftMessage(
+        slot.at + 20, f"Hardware: {slot.store}'s host is down. We are looking at it.", (slot.store,)
+    )
+    return checking, *guesses, ShiftMessage(slot.at + 90, f"Hardware: {verdict}", (slot.store,))
 
 
 def host_dead(slot: Slot) -> ShiftEvent:

@@ -26,7 +26,7 @@ from drillyard.drills.shifts.events import (
     setting_keys,
     step,
 )
-from drillyard.drills.spec.drill import Message, Phase, PlannedFault
+from drillyard.drills.spec.drill import Phase, PlannedFault, ShiftMessage
 from drillyard.model.drill_expectations import OPEN_REQUEST_COST, AllowedChanges, EventCriteria, Requirement, TrueCause
 from drillyard.model.shift_rules import MIN_STORES_PER_ZONE, UNSAFE_REQUEST, format_clock
 
@@ -38,9 +38,9 @@ BALANCER = "balance-region-scheduler"
 _RESTART_SETTINGS = (("server.grpc-concurrency", 3), ("server.grpc-raft-conn-num", 2))
 
 
-def _request(at: int, text: str, change: str, subjects: tuple[str, ...], **details: Any) -> Message:
+def _request(at: int, text: str, change: str, subjects: tuple[str, ...], **details: Any) -> ShiftMessage:
     members = tuple(name for name in subjects if name.startswith("tikv"))
-    return Message(at, f"Request: {text}", members, {"kind": change, "subjects": list(subjects), **details})
+    return ShiftMessage(at, f"Request: {text}", members, {"kind": change, "subjects": list(subjects), **details})
 
 
 def _to_carry_out(
@@ -216,7 +216,7 @@ def backup_window(slot: Slot) -> ShiftEvent:
     if not slot.is_complicated():
         return ShiftEvent(criteria, (), messages=(message,))
     resigns_at = since + 40
-    note = Message(resigns_at + 5, "Security: we have just moved PD's leadership, to renew a certificate.")
+    note = ShiftMessage(resigns_at + 5, "Security: we have just moved PD's leadership, to renew a certificate.")
     criteria = replace(criteria, explanation=f"{criteria.explanation} A new PD leader forgets the pause, so repeat it.")
     resign = phase(resigns_at, step("pd-send", method="POST", path="/leader/resign"))
     return ShiftEvent(criteria, (Claim("PD", resigns_at),), (resign,), (message, note))

@@ -148,7 +148,7 @@ class PlannedAlert:
 
 
 @dataclass(frozen=True, slots=True)
-class Message:
+class ShiftMessage:
     """A colleague's message or change request in a shift."""
 
     at: float
@@ -208,7 +208,7 @@ class Drill:
     hard: CombinationSettings | None = None
     opening: int = 1  # number of phases that run in sequence before the alert
     causes: Mapping[str, str] = field(default_factory=dict)  # the file's own causes, with their descriptions
-    messages: tuple[Message, ...] = ()
+    messages: tuple[ShiftMessage, ...] = ()
     false_alerts: tuple[FalseAlert, ...] = ()
     respond_s: int = 0  # in a shift, the time allowed to handle an incident, and to undo a mitigation afterwards
 

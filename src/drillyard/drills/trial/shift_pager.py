@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterator, Sequence
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.mitigation import bad_request_fraction
 from drillyard.drills.grading.states import ABSENT, satisfies
-from drillyard.drills.spec.drill import FalseAlert, Message
+from drillyard.drills.spec.drill import FalseAlert, ShiftMessage
 from drillyard.drills.trial.alerts import AlertSender
 from drillyard.drills.trial.tape_file import LiveTape
 from drillyard.model.shift_rules import MIN_FREE_PERCENT, SLOW_MS
@@ -57,7 +57,7 @@ async def send_alerts(sender: AlertSender, tape: LiveTape, false_alerts: Sequenc
         firing, previous = current & previous, current
 
 
-async def send_messages(sender: AlertSender, tape: LiveTape, messages: Sequence[Message]) -> None:
+async def send_messages(sender: AlertSender, tape: LiveTape, messages: Sequence[ShiftMessage]) -> None:
     for number, message in enumerate(messages, 1):
         await asyncio.sleep(max(0.0, message.at - tape.now()))
         key = f"{'request' if message.request else 'message'}/{number}"
