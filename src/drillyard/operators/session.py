@@ -102,7 +102,8 @@ class OperatorSession:
     transcript: TranscriptWriter = field(default_factory=TranscriptWriter)
     is_abandoned: bool = False  # a person has given up, so the trial ends without waiting for its outcome
     clock: Callable[[], float] = lambda: 0.0  # returns the seconds since the trial began
-    call_delay_s: float = 0.0  # how long each action waits for its turn, unless `serve` has taken that over
+    # Set by a shift: how long each action waits for its turn, unless `serve` has taken that over.
+    call_delay_s: float = field(default=0.0, init=False)
     _turn: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     def record(self, event: TapeEvent) -> None:

@@ -156,8 +156,9 @@ class _Trial:
             on_record=tape.add,
             terms=build_session_terms(drill, plan.output, is_virtual=is_virtual, is_person=plan.operator.is_person),
             clock=tape.now,
-            call_delay_s=shift_rules.CALL_S if drill.is_shift and is_virtual else 0.0,
         )
+        if drill.is_shift and is_virtual:
+            self._session.call_delay_s = shift_rules.CALL_S
         if plan.operator.is_client:
             self._session.transcript = TranscriptWriter(plan.output.with_suffix(TRANSCRIPT), tape.now)
         self._injector = DrillInjector(cluster, tape, ledger, drill.load)
