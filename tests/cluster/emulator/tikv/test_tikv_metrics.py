@@ -92,7 +92,9 @@ def test_a_message_without_an_answer_is_a_failure(tmp_path: Path) -> None:
 def test_rocksdb_metrics_are_read_on_scrape(tmp_path: Path) -> None:
     async def scenario(store: OneStore) -> None:
         registry = Registry()
-        rocksdb = RocksDbMetrics(registry, store.engine.storage, FlowControl(store.engine.storage))
+        rocksdb = RocksDbMetrics(
+            registry, store.engine.storage, FlowControl(store.engine.storage), store.engine.nominal
+        )
         await put(store, b"first")  # ensures that the election's writes have been synced
         rocksdb.update()
         before, synced = values(registry), 'tikv_engine_wal_file_synced{db="kv"}'
