@@ -27,7 +27,8 @@ def metric_values(page: str, name: str) -> list[float]:
 def build_time_series(pages: Sequence[str], match: str) -> Series:
     """Return a time series for each metric whose name or labels contain `match`.
 
-    A histogram is reduced to the mean of the samples that were added since the previous scrape.
+    A histogram is reduced to the mean of the samples that were added since the previous scrape. It has no value just
+    after a failed scrape, which is an empty page: the mean over the member's whole life would hide a recent slowdown.
     """
     found: Series = {}
     for number, page in enumerate(pages):
@@ -39,7 +40,8 @@ def build_time_series(pages: Sequence[str], match: str) -> Series:
             counts := found.pop(f"{parts[1]}_count{parts[2] or ''}", None)
         ):
             totals = zip(found.pop(series), counts, strict=True)
-            found[f"mean of {parts[1]}{parts[2] or ''}"] = [None, *(_mean(*pair) for pair in pairwise(totals))]
+            means = (_mean(*pair) if page else None for page, pair in zip(pages, pairwise(totals), strict=False))
+            found[f"mean of {parts[1]}{parts[2] or ''}"] = [None, *means]
     return {series: values for series, values in found.items() if any(value is not None for value in values)}
 
 

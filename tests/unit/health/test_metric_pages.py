@@ -16,3 +16,12 @@ def test_a_member_that_was_down_has_a_gap():
 def test_histogram_gives_mean_per_step_across_restarts():
     pages = [histogram(1, 10), histogram(6, 20), histogram(6, 20), histogram(2, 1)]
     assert build_time_series(pages, "t_seconds") == {"mean of t_seconds": [None, 0.5, None, 2]}
+
+
+def test_histogram_has_no_mean_just_after_a_failed_scrape():
+    pages = [histogram(1, 1000), "", histogram(6, 1010), histogram(11, 1020)]
+    assert build_time_series(pages, "t_seconds") == {"mean of t_seconds": [None, None, None, 0.5]}
+
+
+def test_a_histogram_that_appears_counts_from_zero():
+    assert build_time_series(["up 1", histogram(5, 10)], "t_seconds") == {"mean of t_seconds": [None, 0.5]}
