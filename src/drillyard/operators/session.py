@@ -89,7 +89,7 @@ class OperatorSession:
     causes: Mapping[str, str]  # the causes that a diagnosis may use, mapped to their descriptions
     # Like `on_record`, but called with the event's kind and fields.
     on_event: Callable[..., None] = lambda kind, **fields: None
-    members: Collection[str] = ()  # the members that a diagnosis may name; empty allows any name
+    members: Collection[str] = ()  # the members at the start; if empty, a diagnosis may name anything
     pages: list[Alert] = field(default_factory=list)
     is_claimed: asyncio.Event = field(default_factory=asyncio.Event)
     on_record: Callable[[TapeEvent], None] = lambda event: None  # called for every answer and action
@@ -237,10 +237,13 @@ class OperatorSession:
     def _record_diagnosis(self, cause: str, members: Sequence[str]) -> str:
         for member in members:
             is_job = self.terms.has_jobs and not _MEMBER.fullmatch(member)
-            if self.members and member not in self.members and not is_job:
+            if self.members and member not in self.members and not is_job and not self._was_added(member):
                 return f"unknown member {member!r}; use one of: {', '.join(self.members)}"
         self.record(DiagnosisEvent(cause=cause, members=tuple(members)))
         return ""
+
+    def _was_added(self, member: str) -> bool:
+        return any(one.name == member for one in self.executor.cluster.deployment.members)
 
     def finish(self, note: str = "") -> None:
         """Resolve the incident as repaired. The trial keeps running for a while to verify the repair."""

@@ -47,6 +47,12 @@ def test_waiting_for_alerts() -> None:
     asyncio.run(scenario())
 
 
+def test_a_diagnosis_may_name_a_store_that_was_added_during_the_trial() -> None:
+    session = OperatorSession(ActionExecutor(troubled()), CAUSES, members=("tikv0",))
+    assert session.diagnose("killed", ["tikv2"]) == ""
+    assert "unknown member" in session.diagnose("killed", ["tikv3"])
+
+
 def test_rules_operator_restores_cluster() -> None:
     async def scenario() -> None:
         trial = Trial()
