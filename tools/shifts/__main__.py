@@ -11,7 +11,7 @@ from drillyard.drills.shifts.generator import FIRST_TEST_SEED, LEVELS
 from tools.shifts import records
 from tools.shifts.measure import run_trial
 
-FIRST_SEED = FIRST_TEST_SEED + 100
+FIRST_SEED = FIRST_TEST_SEED + 200
 BASELINES = ("none", "random", "blind", "rules")
 TRIALS = (
     *(("expert", level, FIRST_SEED + number) for number in range(10) for level in LEVELS),

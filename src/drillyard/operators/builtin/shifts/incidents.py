@@ -90,8 +90,11 @@ async def find_degraded_stores(desk: Desk) -> list[str]:
         and name not in desk.evicted
         and not desk.was_down_recently(name)
     ]
-    found = []
+    found = list[str]()
     for store in suspects[:2]:
+        may_be_down = desk.unread and "no-connection" in calls[store].get("failures", ())  # the next page will say
+        if may_be_down or (found and badness[store] <= SLOW_MS):  # the first fault explains a few slow calls
+            continue
         if cause := await _find_fault(desk, store):
             await desk.evict(store)
             await desk.diagnose(cause, store)
