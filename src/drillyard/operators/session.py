@@ -78,6 +78,7 @@ class SessionTerms:
         request, answer="The cluster owner is not available."
     )
     is_shift: bool = False
+    current_members: Callable[[], Collection[str]] = tuple  # includes the members that were added during the trial
 
 
 @compat.with_old_attributes
@@ -235,15 +236,13 @@ class OperatorSession:
         return self._record_diagnosis("", members)
 
     def _record_diagnosis(self, cause: str, members: Sequence[str]) -> str:
+        known = dict.fromkeys((*self.members, *self.terms.current_members()))
         for member in members:
             is_job = self.terms.has_jobs and not _MEMBER.fullmatch(member)
-            if self.members and member not in self.members and not is_job and not self._was_added(member):
-                return f"unknown member {member!r}; use one of: {', '.join(self.members)}"
+            if self.members and member not in known and not is_job:
+                return f"unknown member {member!r}; use one of: {', '.join(known)}"
         self.record(DiagnosisEvent(cause=cause, members=tuple(members)))
         return ""
-
-    def _was_added(self, member: str) -> bool:
-        return any(one.name == member for one in self.executor.cluster.deployment.members)
 
     def finish(self, note: str = "") -> None:
         """Resolve the incident as repaired. The trial keeps running for a while to verify the repair."""

@@ -12,7 +12,7 @@ from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.replay import replay
 from drillyard.drills.shifts import dangers, generator, requests
 from drillyard.drills.shifts.events import Slot
-from drillyard.model.tape import OPENED, ActionEvent, AlertEvent, LoadEvent, events_of_type
+from drillyard.model.tape import OPENED, ActionEvent, AlertEvent, DiagnosisEvent, LoadEvent, events_of_type
 from drillyard.operators.builtin.shifts.desk import Desk
 
 pytestmark = pytest.mark.timeout(1500)
@@ -67,6 +67,16 @@ def test_dangers_give_five_minutes_of_warning_and_recur_if_only_the_symptom_is_t
         first, _ = (one.at for one in events_of_type(trial.events, AlertEvent) if (one.key, one.event) == (key, OPENED))
         assert first > 70 + 60 + 300  # a store measures its disk once a minute
     assert [bool(event.reasons) for event in trial.grade.events] == [True, True, False, False]
+
+
+def test_the_spare_store_can_be_diagnosed_once_it_is_added(play):
+    async def operate(session):
+        desk = Desk.in_process(session)
+        await desk.call("add_store")
+        await desk.diagnose("slow-disk", "tikv7")
+
+    tape = play([requests.larger_cache], 80, operate).events
+    assert [diagnosis.members for diagnosis in events_of_type(tape, DiagnosisEvent)] == [("tikv7",)]
 
 
 def test_the_expert_passes_a_shift_and_a_replay_confirms_it(tmp_path):

@@ -14,7 +14,7 @@ import pytest
 from drillyard.actions.executor import ActionExecutor
 from drillyard.model.tape import TapeEventKind
 from drillyard.operators.builtin import rules
-from drillyard.operators.session import OperatorSession
+from drillyard.operators.session import OperatorSession, SessionTerms
 from drillyard.operators.transports.http_api import serve_session
 from tests.support.fake_cluster import troubled
 
@@ -48,7 +48,8 @@ def test_waiting_for_alerts() -> None:
 
 
 def test_a_diagnosis_may_name_a_store_that_was_added_during_the_trial() -> None:
-    session = OperatorSession(ActionExecutor(troubled()), CAUSES, members=("tikv0",))
+    terms = SessionTerms(current_members=lambda: ["tikv2"])
+    session = OperatorSession(ActionExecutor(troubled()), CAUSES, members=("tikv0",), terms=terms)
     assert session.diagnose("killed", ["tikv2"]) == ""
     assert "unknown member" in session.diagnose("killed", ["tikv3"])
 

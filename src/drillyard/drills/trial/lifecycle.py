@@ -149,12 +149,13 @@ class _Trial:
         self._tape = tape
         self._executor = ActionExecutor(cluster, Policy.ALL)
         is_virtual = entry_named(plan.request.runtime).is_virtual
+        terms = build_session_terms(drill, plan.output, is_virtual=is_virtual, is_person=plan.operator.is_person)
         self._session = OperatorSession(
             self._executor,
             shift_rules.CAUSES if drill.is_shift else {**CAUSES, **drill.causes},
             members=drill.setup.members,
             on_record=tape.add,
-            terms=build_session_terms(drill, plan.output, is_virtual=is_virtual, is_person=plan.operator.is_person),
+            terms=replace(terms, current_members=lambda: [one.name for one in cluster.deployment.members]),
             clock=tape.now,
         )
         if drill.is_shift and is_virtual:
