@@ -182,9 +182,9 @@ async def metric_history(
     """
     from drillyard.health.metric_scrapes import build_time_series
     from drillyard.model.deployment import format_name_option
-    from drillyard.watch.metric_history import read
+    from drillyard.watch.metric_history import MIN_PERIOD_S, read
 
-    if not (pages := read(cluster, member, last_s, MAX_HISTORY_SAMPLES)):
+    if not (pages := read(cluster, member, max(last_s, MIN_PERIOD_S), MAX_HISTORY_SAMPLES)):
         raise Misuse(
             f"no metrics were recorded for {member} in that period",
             f"run `drillyard watch{format_name_option(cluster.name)}` to record them",
@@ -201,19 +201,19 @@ async def compare_metrics(
     last_s: Annotated[int | float, "seconds of history", MinValue(1)] = 180,
 ) -> dict[str, Any]:
     """Show a metric's history on all members."""
-    from drillyard.health.metric_scrapes import build_time_series
-    from drillyard.watch.metric_history import SCRAPE_INTERVAL_S, read
+    from drillyard.health.metric_scrapes import compare_members
+    from drillyard.watch.metric_history import MIN_PERIOD_S, read
 
-    last_s = max(last_s, 2 * SCRAPE_INTERVAL_S)  # the mean of a histogram needs two samples
-    ages, found = list[int](), dict[str, dict[str, list[float | None]]]()
-    for member in (await cluster.refresh()).members:
+    last_s = max(last_s, MIN_PERIOD_S)
+    ages, scrapes, members = list[int](), dict[str, list[str]](), (await cluster.refresh()).members
+    for member in members:
         pages = read(cluster, member.name, last_s, MAX_COMPARED_SAMPLES)
         ages = ages or list(pages)
         if pages.keys() != set(ages):  # the member joined later
             pages = read(cluster, member.name, last_s, sys.maxsize)
-        aligned = [pages.get(age) or pages.get(age + 1) or pages.get(age - 1, "") for age in ages]
-        for series, values in build_time_series(aligned, match).items():
-            found.setdefault(series, {})[member.name] = values
+        if pages:
+            scrapes[member.name] = [pages.get(age) or pages.get(age + 1) or pages.get(age - 1, "") for age in ages]
+    found = compare_members(scrapes, {member.name: member.role for member in members}, match)
     names = sorted({series.removeprefix("mean of ").partition("{")[0] for series in found})
     if len(found) > MAX_COMPARED_SERIES and len(names) > 1:
         return with_note(

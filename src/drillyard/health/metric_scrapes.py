@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import pairwise
 
@@ -43,6 +43,23 @@ def build_time_series(pages: Sequence[str], match: str) -> Series:
             means = (_mean(*pair) if page else None for page, pair in zip(pages, pairwise(totals), strict=False))
             found[f"mean of {parts[1]}{parts[2] or ''}"] = [None, *means]
     return {series: values for series, values in found.items() if any(value is not None for value in values)}
+
+
+def compare_members(scrapes: Mapping[str, Sequence[str]], roles: Mapping[str, object], match: str) -> dict[str, Series]:
+    """Return the values of each matching series by member.
+
+    A member whose scrapes failed is listed without values beside the others of its role, so that its silence shows.
+    """
+    found: dict[str, Series] = {}
+    for member, pages in scrapes.items():
+        for series, values in build_time_series(pages, match).items():
+            found.setdefault(series, {})[member] = values
+    for by_member in found.values():
+        exporting_roles = {roles[member] for member in by_member}
+        for member, pages in scrapes.items():
+            if not all(pages) and roles[member] in exporting_roles:
+                by_member.setdefault(member, [None] * len(pages))
+    return found
 
 
 def _mean(before: tuple[float | None, float | None], after: tuple[float | None, float | None]) -> float | None:

@@ -105,6 +105,7 @@ class OperatorSession:
     clock: Callable[[], float] = lambda: 0.0  # returns the seconds since the trial began
     # Set by a shift: how long each action waits for its turn, unless `serve` has taken that over.
     call_delay_s: float = field(default=0.0, init=False)
+    page_times: dict[int, float] = field(default_factory=dict, init=False)  # page number -> `clock` when it was sent
     _turn: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     def record(self, event: TapeEvent) -> None:
@@ -118,6 +119,7 @@ class OperatorSession:
     ) -> None:
         async with self._news:
             self.pages.append(Alert(len(self.pages) + 1, event, key, text, tuple(members), request))
+            self.page_times[len(self.pages)] = self.clock()
             self._news.notify_all()
 
     @property

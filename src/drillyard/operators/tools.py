@@ -283,7 +283,7 @@ class SessionTools:
             wait_s = _parse_wait_seconds({"wait_s": 0, **arguments}, "wait_s", shift_tools.MAX_WAIT_S)
             pages = await session.pages_after(after, wait_s) if wait_s else session.pages[after:]
             self._pages_read = pages[-1].number if pages else self._pages_read
-            result = ToolResult([asdict(page) for page in pages])
+            result = ToolResult([{"at": format_clock(session.page_times[one.number]), **asdict(one)} for one in pages])
         elif name == "diagnose":
             if not _SUBJECT.fullmatch(subject := str(arguments["subject"])):
                 raise BadInput(

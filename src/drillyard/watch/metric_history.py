@@ -18,6 +18,7 @@ from drillyard.errors import DrillyardError
 from drillyard.model.member import DeployedMember
 
 SCRAPE_INTERVAL_S = 10.0
+MIN_PERIOD_S = 3 * SCRAPE_INTERVAL_S  # holds the two scrapes that a mean needs, even if a timeout delays each round
 MAX_SCRAPED_MEMBERS = 16  # maximum number of members to scrape automatically; a real store returns about 1 MB
 MAX_SCRAPES = 180  # number of scrapes to keep per member
 

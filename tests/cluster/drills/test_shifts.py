@@ -10,7 +10,7 @@ from drillyard import Yard
 from drillyard.access import OperationContext
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.replay import replay
-from drillyard.drills.shifts import dangers, generator, requests
+from drillyard.drills.shifts import dangers, degradations, generator, requests
 from drillyard.drills.shifts.events import Slot
 from drillyard.model.tape import OPENED, ActionEvent, AlertEvent, DiagnosisEvent, LoadEvent, events_of_type
 from drillyard.operators.builtin.shifts.desk import Desk
@@ -77,6 +77,25 @@ def test_the_spare_store_can_be_diagnosed_once_it_is_added(play):
 
     tape = play([requests.larger_cache], 80, operate).events
     assert [diagnosis.members for diagnosis in events_of_type(tape, DiagnosisEvent)] == [("tikv7",)]
+
+
+def test_pages_and_metrics_stay_informative_while_a_store_is_unreachable(play):
+    pages, answers = [], []
+
+    async def operate(session):
+        desk = Desk.in_process(session)
+        await asyncio.sleep(110)
+        pages.extend(await desk.read_pages(0))
+        answers.extend([await desk.call("metrics", match="append_log_duration", last_s=1) for _ in range(12)])
+
+    play([degradations.clients_cut], 200, operate)
+    assert pages[0]["at"] == "01:00"
+    assert len(answers) == 12
+    for answer in answers:
+        [means] = answer["series"].values()
+        assert means.pop("tikv0") == [None] * len(answer["ago_s"])
+        assert len(means) == 6
+        assert all(values[-1] for values in means.values())
 
 
 def test_the_expert_passes_a_shift_and_a_replay_confirms_it(tmp_path):

@@ -1,4 +1,4 @@
-from drillyard.health.metric_scrapes import build_time_series, metric_values
+from drillyard.health.metric_scrapes import build_time_series, compare_members, metric_values
 
 
 def histogram(total, count):
@@ -25,3 +25,9 @@ def test_histogram_has_no_mean_just_after_a_failed_scrape():
 
 def test_a_histogram_that_appears_counts_from_zero():
     assert build_time_series(["up 1", histogram(5, 10)], "t_seconds") == {"mean of t_seconds": [None, 0.5]}
+
+
+def test_a_comparison_lists_the_silent_members_of_the_same_role():
+    scrapes = {"pd0": ["", ""], "tikv0": ["up 1", "up 2"], "tikv1": ["", ""], "tikv2": ["other 1", "other 1"]}
+    roles = {name: name[:-1] for name in scrapes}
+    assert compare_members(scrapes, roles, "up") == {"up": {"tikv0": [1, 2], "tikv1": [None, None]}}
