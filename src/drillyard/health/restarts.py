@@ -9,8 +9,8 @@ from __future__ import annotations
 
 import math
 
-from drillyard.health.checks import CheckStatus, HealthCheck, Readiness
-from drillyard.health.replicas import failed_writes
+from drillyard.health.checks import CheckStatus, HealthCheck, Readiness, has_too_few_replicas
+from drillyard.health.replicas import failed_writes, lag_reported_by_pd
 from drillyard.model.member import DeployedMember, EndedBy
 from drillyard.model.observation import Observation, ObservedStores, Probe, store_at
 from drillyard.model.topology import Role, quorum
@@ -50,6 +50,8 @@ def find_restarts_behind_failure(seen: Observation, readiness: Readiness, *, is_
     if is_watching:
         announced |= {pd.name for pd in seen.started.members_with_role(Role.PD)}
     at_fault = {name for verdict in readiness.verdicts for name in verdict.members}
+    if not at_fault and not has_too_few_replicas(seen):  # PD's count of lagging replicas names no member
+        at_fault = set(lag_reported_by_pd(seen))
     is_serving = not failed_writes(seen) and not any(one.failure for one in seen.readings_for(Probe.TIMESTAMPS))
     return tuple(sorted(at_fault)) if is_serving and at_fault <= restarting & announced else ()
 

@@ -333,6 +333,17 @@ CASES = [
         (with_store_entry("tikv1", state="Disconnected", last_heartbeat=NOW - 21),),
         "21 s",
     ),
+    # during a rolling restart, only the store that is catching up
+    Case(
+        "slow-start",
+        ("tikv1",),
+        (
+            ran_since(NOW - 9, "tikv0"),
+            ran_since(NOW - 3, "tikv1"),
+            with_response(Probe.PENDING_PEER, ObservedCount(1, (2,), stores=(2,))),
+        ),
+        "3.0 s ago",
+    ),
     # before a store's first heartbeat
     Case("slow-start", ("tikv1",), (ran_since(NOW - 9, "tikv1"), NO_HEARTBEAT_YET), "9.0 s ago"),
     Case(

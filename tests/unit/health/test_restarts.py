@@ -14,6 +14,7 @@ from drillyard.health.restarts import (
     PdTransitionAllowance,
     find_pds_in_transition,
     find_restarting_members,
+    find_restarts_behind_failure,
 )
 from drillyard.model.member import EndedBy
 from drillyard.model.observation import ObservedCount, Probe, ProbeFailure
@@ -63,6 +64,17 @@ def test_when_the_incident_opens(changes, key, opens_after_s):
         state, events = state.apply_observation(replace(seen, at=NOW + second))
         opened |= {event.incident.key: second for event in events}
     assert opened[key] == opens_after_s
+
+
+@pytest.mark.parametrize(
+    ("changes", "excused"),
+    [([EVICTED], ("tikv1",)), ([], ()), ([EVICTED, with_response(Probe.MISS_PEER, ObservedCount(1))], ())],
+)
+def test_an_attached_store_that_is_still_evicted_may_catch_up_after_its_restart(changes, excused):
+    seen = healthy_observation()
+    for change in (exited("tikv1", EndedBy.UNREACHED, running=True, started_at=NOW - 5), LATE, *changes):
+        seen = change(seen)
+    assert find_restarts_behind_failure(seen, evaluate_health(seen), is_watching=True) == excused
 
 
 @pytest.mark.parametrize(("restarted", "opens_after_s"), [("pd1", PD_LEADER_HANDOVER_S), ("tikv1", 1)])

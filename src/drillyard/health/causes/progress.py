@@ -153,7 +153,8 @@ def detect_startup_hang(facts: DiagnosisInput) -> RuleMatch | None:
 
 def _blocking_members(facts: DiagnosisInput) -> tuple[str, ...]:
     """Return the members that keep a health check from passing. If some are unresponsive, return only those."""
-    named = facts.failing_members() or tuple(member.name for member in facts.observation.started.members)
+    seen = facts.observation
+    named = facts.failing_members() or tuple(lag_reported_by_pd(seen) or (one.name for one in seen.started.members))
     return tuple(name for name in named if _direct_probe_errors(facts, name)) or named
 
 
