@@ -11,8 +11,8 @@ import asyncio
 import json
 import re
 import shlex
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import closing, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager, closing, nullcontext, suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -182,9 +182,27 @@ async def _run_pd_ctl(subject: TargetCluster, words: str) -> programs.ProgramRes
 async def _check_commands(areas: Sequence[str], subject: TargetCluster) -> tuple[ConformanceCheck, ...]:
     checks = []
     for area in areas:
-        spare = (await _placeholder_values(subject))["spare"]
-        checks += [await _check_command(subject, one, spare) for one in pd_ctl.AREAS[area]]
+        names = await _placeholder_values(subject)
+        async with _occupied_spare_store(subject) if "leaves" in area else nullcontext(names["spare"]) as spare:
+            checks += [await _check_command(subject, one, spare) for one in pd_ctl.AREAS[area]]
     return tuple(checks)
+
+
+@asynccontextmanager
+async def _occupied_spare_store(subject: TargetCluster) -> AsyncIterator[str]:
+    """Give the spare store a replica that PD will not move away, and yield the store's ID.
+
+    PD makes a deleted store a tombstone as soon as it is empty, and then the deletion can no longer be cancelled.
+    """
+    default_limits = {"region-schedule-limit": 2048, "replica-schedule-limit": 64}
+    for limit in default_limits:
+        await subject.wait_until(partial(_is_scheduling_idle, subject))
+        await _run_pd_ctl(subject, f"config set {limit} 0")
+    names = await _placeholder_values(subject)
+    await _check_transfer(subject, "operator add transfer-peer {region} {store} {spare}", names, _has_peer_moved)
+    yield names["spare"]
+    for limit, value in default_limits.items():
+        await _run_pd_ctl(subject, f"config set {limit} {value}")
 
 
 async def _check_command(subject: TargetCluster, command: PdCtlCommand, spare: str) -> ConformanceCheck:
