@@ -37,6 +37,7 @@ def container_run(member: DeployedMember) -> Run:
 
 def container_run_state(deployment: Deployment, run: Run) -> RunState:
     member = deployment.member(run["member"])
-    if not member.running or member.pending or container_run(member) != run:
+    is_same_run = container_run(member).items() <= run.items()  # a fault may have added keys of its own
+    if not member.running or member.pending or not is_same_run:
         return RunState.OVER
     return RunState.PAUSED if member.paused else RunState.RUNNING
