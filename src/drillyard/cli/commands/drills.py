@@ -131,7 +131,7 @@ def show(name: str) -> int:
         "drill run store-lost --operator human",
         "drill run store-lost --operator 'exec:python3 agent.py'",
         "drill run --suite oncall --operator expert --runtime virtual",
-        "drill run --suite shifts --level 2 --operator expert --runtime virtual",
+        "drill run --suite shifts --level 2 --operator mcp --runtime virtual",
     ],
 )
 @click.argument("name", metavar="[DRILL]", required=False)
