@@ -208,9 +208,12 @@ class SessionTools:
     async def _transcribe(
         self, name: str, arguments: Arguments, work: Callable[[], Awaitable[ToolResult]]
     ) -> ToolResult:
+        async def timed_work() -> tuple[ToolResult, float]:
+            return await work(), self.session.clock()  # after a resolution, virtual time runs on before we resume
+
         transcript = self.session.transcript
         try:
-            result = await self.run_during_trial(work)
+            result, at = await self.run_during_trial(timed_work)
         except DrillyardError as error:
             await transcript.add_call(name, arguments, str(error), is_error=True)
             raise
@@ -218,7 +221,7 @@ class SessionTools:
             await transcript.add_call(name, arguments, "the client did not wait for the response", is_error=True)
             raise
         response = result.to_json() if result.truncated else result.value
-        await transcript.add_call(name, arguments, response, is_error=result.is_error)
+        await transcript.add_call(name, arguments, response, is_error=result.is_error, at=at)
         return result
 
     async def run_during_trial(self, work: Callable[[], Awaitable[T]]) -> T:

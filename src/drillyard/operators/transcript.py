@@ -29,11 +29,13 @@ class TranscriptWriter:
         # True while an agent that prints its token usage at the end of its work has not done so yet.
         self.is_usage_pending = False
 
-    async def add_call(self, name: str, arguments: object, response: object, *, is_error: bool) -> None:
+    async def add_call(
+        self, name: str, arguments: object, response: object, *, is_error: bool, at: float | None = None
+    ) -> None:
         """Record a call before its response is sent, so that it stands between the messages before and after it."""
         if self.catch_up:
             await self.catch_up()
-        self._add(Call(to_entry_text(name), to_entry_text(arguments), to_entry_text(response), is_error))
+        self._add(Call(to_entry_text(name), to_entry_text(arguments), to_entry_text(response), is_error), at)
 
     def add_message(self, message: AgentMessage) -> None:
         self._add(AgentMessage(message.role, to_entry_text(message.text)))
@@ -41,16 +43,16 @@ class TranscriptWriter:
     def end(self, entry: ProgramEnd) -> None:
         self._write(entry)
 
-    def _add(self, entry: TranscriptEntry) -> None:
+    def _add(self, entry: TranscriptEntry, at: float | None = None) -> None:
         if self._size < MAX_BYTES:
-            self._write(entry)
+            self._write(entry, at)
             if self._size >= MAX_BYTES:
                 self._write(AgentMessage("drillyard", f"The transcript was cut here, at {MAX_BYTES // MIB} MiB."))
 
-    def _write(self, entry: TranscriptEntry) -> None:
+    def _write(self, entry: TranscriptEntry, at: float | None = None) -> None:
         if self._path is None:
             return
-        fields = to_builtins(structs.replace(entry, at=round(self._now(), 3)))
+        fields = to_builtins(structs.replace(entry, at=round(self._now() if at is None else at, 3)))
         line = replace_surrogates(json.dumps(fields, ensure_ascii=False)).encode() + b"\n"
         self._size += len(line)
         with suppress(OSError):  # a full disk is reported when the tape is written, and must not fail the call

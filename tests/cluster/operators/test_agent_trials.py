@@ -1,6 +1,7 @@
 """Whole trials of operator programs on virtual time: transcripts, detections, crashes and provider outages."""
 
 import asyncio
+import json
 import shlex
 import sys
 from itertools import chain, repeat
@@ -10,6 +11,7 @@ import pytest
 from drillyard import Yard
 from drillyard.drills.operator_output import read_operator_output
 from drillyard.drills.report_file import write_report
+from drillyard.model.tape import ResolutionEvent, events_of_type
 from tests.support.campaign_runs import CampaignCommand
 from tests.support.html_page import Page
 from tests.support.program_run import EXAMPLES
@@ -41,6 +43,13 @@ def run_program(tmp_path):
         )
 
     return run
+
+
+def test_the_transcript_has_the_time_of_the_resolution(run_program):
+    trial = run_program('call("act/start", member="tikv0"); call("done")')
+    entries = map(json.loads, trial.tape.with_suffix(".transcript").read_text().splitlines())
+    [resolution] = events_of_type(trial.events, ResolutionEvent)
+    assert [entry["at"] for entry in entries if "done" in entry.values()] == [pytest.approx(resolution.at, abs=0.01)]
 
 
 def test_the_report_of_a_crash(run_program, tmp_path):

@@ -69,7 +69,7 @@ def render_trials(summary: CampaignSummary, href: Href) -> Html:
     filters = el(
         "form",
         *(el("label", name.capitalize(), _select(name, options, has_all=True)) for name, options in choices.items()),
-        el("label", "Text", Html('<input name="text" type="search" placeholder="Search reasons and actions"/>')),
+        el("label", "Text", Html('<input name="text" type="search" placeholder="Reason or action"/>')),
         id="filters",
         class_="tools",
     )
