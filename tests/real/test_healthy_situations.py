@@ -127,6 +127,7 @@ def test_rebalancing(tmp_path):
     asyncio.run(scenario())
 
 
+@pytest.mark.alone  # beside another cluster, writes can really be slow enough for an incident
 def test_rolling_restart(tmp_path):
     async def scenario():
         async with watched_cluster(tmp_path, pd=3, tikv=3) as scene:
