@@ -10,6 +10,7 @@ import ssl
 from collections.abc import Callable
 
 from drillyard.errors import RuntimeRefusal
+from drillyard.model import observation
 from drillyard.model.observation import BAD_CERTIFICATE
 
 # Maps a member's advertised host:port to the host:port to connect to. Raises OSError if there is no route.
@@ -20,7 +21,7 @@ Dial = Callable[[str], str]
 OnCall = Callable[[str, float, "CallFailed | None"], None]
 
 REFUSED = "refused"
-TIMED_OUT = "timed-out"
+TIMED_OUT = observation.TIMED_OUT
 BROKEN = "broken"
 STATUS = "status"
 MALFORMED = "malformed"

@@ -38,6 +38,7 @@ from drillyard.model.member import DeployedMember, EndedBy
 from drillyard.model.observation import (
     LOW_SPACE,
     REGION_CHECKS,
+    SILENT_STATES,
     Observation,
     ObservedCount,
     ObservedDataPath,
@@ -448,7 +449,7 @@ def _describe_unreliable_store_data(observation: Observation, name: str, store: 
     process = observation.answer(Probe.PROCESS, name, DeployedMember)
     if process is not None and store.last_heartbeat < process.began_at:
         return "has not reported to PD since it started"
-    if store.state in ("Disconnected", "Down") or now - store.last_heartbeat > observation.started.heartbeat_fresh_s:
+    if store.state in SILENT_STATES or now - store.last_heartbeat > observation.started.heartbeat_fresh_s:
         return "has not reported to PD recently"
     return ""
 

@@ -13,7 +13,16 @@ from drillyard.health.exits import ExitedMember
 from drillyard.health.log_lines import last_run_lines, parse_log_time
 from drillyard.health.replicas import required_voter_counts
 from drillyard.model.member import DeployedMember
-from drillyard.model.observation import Observation, ObservedCount, ObservedStore, ObservedStores, Probe, store_at
+from drillyard.model.observation import (
+    SILENT_STATES,
+    TIMED_OUT,
+    Observation,
+    ObservedCount,
+    ObservedStore,
+    ObservedStores,
+    Probe,
+    store_at,
+)
 from drillyard.model.topology import Role
 
 RECENT_S = 60.0  # log lines older than this are considered unrelated to the current problem
@@ -79,6 +88,16 @@ class DiagnosisInput:
     def is_gone(self, name: str) -> bool:
         """True if the member has exited or is paused. False if it is still waiting to be started."""
         return not self.is_active(name) and not self.member_state(name).is_waiting
+
+    def is_frozen(self, member: DeployedMember) -> bool:
+        """True if an attached store neither responds to this machine nor sends heartbeats to PD.
+
+        The kernel still accepts connections for a frozen process, so the store counts as running.
+        """
+        store, status = self.store(member), self.observation.reading(Probe.STORE_SELF, member.name)
+        is_silent = store is not None and store.state in SILENT_STATES
+        has_timed_out = status is not None and status.failure is not None and status.failure.kind == TIMED_OUT
+        return member.is_attached and self.is_active(member.name) and is_silent and has_timed_out
 
     @property
     def is_attached(self) -> bool:

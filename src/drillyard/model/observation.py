@@ -46,6 +46,8 @@ class Probe(StrEnum):
 
 EMULATOR_MARK = "drillyard"  # prefix of the git hash that emulated servers report
 BAD_CERTIFICATE = "bad-certificate"  # `ProbeFailure.kind` when a member's TLS certificate is rejected
+TIMED_OUT = "timed-out"  # `ProbeFailure.kind` when a member does not respond in time
+SILENT_STATES = ("Disconnected", "Down")  # PD's states for a store that sends no heartbeats
 LOW_SPACE = 0.2  # a store is low on space if less than this fraction of its capacity is free
 # A store never counts as low on space if it has fewer than `FEW_REGIONS` regions and more than `FEW_REGIONS_SPACE`
 # bytes free.

@@ -12,6 +12,7 @@ from drillyard.clients.calls import CallFailed
 from drillyard.clients.tikv import DISK_FULL, AttemptResult, CallResult
 from drillyard.model.member import DeployedMember
 from drillyard.model.observation import (
+    SILENT_STATES,
     Answer,
     Observation,
     ObservedDataPath,
@@ -81,7 +82,7 @@ def unavailable_stores(seen: Observation) -> list[ObservedStore]:
     return [
         store
         for store in (seen.cluster_answer(Probe.STORES, ObservedStores) or ObservedStores(())).stores
-        if store.store_id not in names or names[store.store_id] in inactive or store.state in ("Disconnected", "Down")
+        if store.store_id not in names or names[store.store_id] in inactive or store.state in SILENT_STATES
     ]
 
 

@@ -304,11 +304,20 @@ APPLICATIONS = [
     ),
 ]
 ATTACHED = [
-    replace(case, provoke=[do.attach, *case.provoke], when="attached")
+    replace(case, provoke=[do.attach, *case.provoke], when=f"attached {case.when}")
     for case in (
         Case("tiflash-down", [do.register_tiflash, 30], advice=[do.start_tiflash], says="on its host"),
         Case("pd-down", ["kill pd1"], advice=["start pd1"], says="log on its host"),
         Case("store-down", ["kill tikv1"], advice=[START], says="log on its host"),
+        Case("store-down", ["pause tikv1", 30], advice=["resume tikv1"], says="suspended", when="frozen"),
+        Case("store-disconnected", CUT_FROM_PD, advice=[HEAL], says="connection to the PD leader"),
+        Case(
+            "region-quorum-lost",
+            [*each("pause {}", STORES[:2]), 30],
+            advice=each("resume {}", STORES[:2]),
+            says=ASK,
+            when="frozen",
+        ),
         Case("pd-quorum-lost", each("kill {}", PDS[:2]), advice=each("start {}", PDS[:2]), says=ASK),
         Case("region-quorum-lost", each("kill {}", STORES[:2]), advice=each("start {}", STORES[:2]), says=ASK),
         Case("too-few-stores", [setting("replication.max-replicas", 3)], advice=["act add-stores tikv=3"], tikv=2),

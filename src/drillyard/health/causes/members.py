@@ -20,6 +20,7 @@ from drillyard.health.replicas import (
 )
 from drillyard.model.observation import (
     BAD_CERTIFICATE,
+    SILENT_STATES,
     ObservedDataPath,
     ObservedStore,
     ObservedStores,
@@ -34,7 +35,6 @@ _DISK_FULL = (
 _OWN_TOMBSTONE = rf"store heartbeat failed.*?(?P<found>{TOMBSTONE})"
 # The warnings that etcd and emulated members log when an fsync takes more than a second.
 _SLOW_DISK = r"slow fdatasync.*|sync duration of .*"
-SILENT_STATES = ("Disconnected", "Down")
 QUOTA = r"database space exceeded"
 PATTERNS = (QUOTA, _DISK_FULL, OPEN_FILES, _SLOW_DISK, _OWN_TOMBSTONE)
 

@@ -19,6 +19,11 @@ def detect_paused(facts: DiagnosisInput) -> RuleMatch | None:
     return RuleMatch(tuple(paused)) if paused else None
 
 
+def detect_frozen_stores(facts: DiagnosisInput) -> RuleMatch | None:
+    frozen = tuple(member.name for member in facts.tikvs if facts.is_frozen(member))
+    return RuleMatch(frozen) if frozen else None
+
+
 def detect_killed(facts: DiagnosisInput) -> RuleMatch | None:
     return _detect_signal_exit(facts, "killed")
 

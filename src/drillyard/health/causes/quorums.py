@@ -45,13 +45,13 @@ def _count_needed_for_quorum(names: list[str], away: list[str]) -> int:
 
 
 def detect_lost_region_quorum(facts: DiagnosisInput) -> RuleMatch | None:
-    """Detect regions that have lost their quorum because stores have exited or are paused.
+    """Detect regions that have lost their quorum because stores have exited, or are paused or frozen.
 
     This uses each region's peers if the region list was requested. Otherwise it compares the number of unavailable
     stores with the replica count. A store that PD does not list holds no replicas, so it is ignored.
     """
     registered = facts.registered_tikvs
-    away = [tikv.name for tikv in registered if facts.is_gone(tikv.name)]
+    away = [tikv.name for tikv in registered if facts.is_gone(tikv.name) or facts.is_frozen(tikv)]
     own = processes.detect_crashed(facts) or (processes.detect_killed(facts) if len(facts.tikvs) == 1 else None)
     if own is not None and set(away) <= set(own.members):
         return None  # leave this to the more informative cause `crashed` (or `killed`, in a single-store cluster)

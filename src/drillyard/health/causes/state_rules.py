@@ -140,6 +140,15 @@ STATE_RULES: tuple[StateRule, ...] = (
     ),
     StateRule(*addresses.RULE_FIELDS),
     StateRule(
+        "store-down",
+        "A store in an attached cluster accepts connections, but neither responds nor sends heartbeats to PD.",
+        processes.detect_frozen_stores,
+        "{who} {is} not responding to this machine, and PD receives no heartbeats either",
+        f"{NO_DATA_LOST}; after max-store-down-time, PD rebuilds the replicas on other stores if any are available",
+        "check whether the process is suspended or blocked on its disk (state T or D in `ps`), and whether the host is "
+        "swapping; resume a suspended process, and read {logs} before any restart, which would interrupt a recovery",
+    ),
+    StateRule(
         "crashed",
         "A member panicked or crashed with a signal such as SIGSEGV or SIGABRT.",
         processes.detect_crashed,

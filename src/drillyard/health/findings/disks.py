@@ -16,7 +16,8 @@ from drillyard.health.findings.rule import (
     suggest_moving_leaders,
 )
 from drillyard.health.findings.space import ETCD_FULL, etcd_usage
-from drillyard.health.findings.survey import SILENT_STATES, Survey, SurveyedMember
+from drillyard.health.findings.survey import Survey, SurveyedMember
+from drillyard.model.observation import SILENT_STATES
 
 SLOW_SCORE = 80  # PD's own threshold for a slow store
 PD_SLOW_S = 1.0  # etcd's own threshold for a slow fsync

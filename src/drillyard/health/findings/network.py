@@ -15,8 +15,9 @@ from drillyard.health.findings.rule import (
     rule,
     suggest_moving_leaders,
 )
-from drillyard.health.findings.survey import SILENT_STATES, Survey, SurveyedMember
+from drillyard.health.findings.survey import Survey, SurveyedMember
 from drillyard.model.links import CLIENTS
+from drillyard.model.observation import SILENT_STATES
 
 SLOW_LINK_S = 0.1
 

@@ -17,9 +17,10 @@ from drillyard.health.findings.rule import (
     Match,
     rule,
 )
-from drillyard.health.findings.survey import SILENT_STATES, Survey
+from drillyard.health.findings.survey import Survey
 from drillyard.inputs.limits import BadInput
 from drillyard.inputs.quantities import parse_seconds
+from drillyard.model.observation import SILENT_STATES
 
 MIN_SMALL_REGIONS = 32
 DOWN_TIME, MAX_DOWN_TIME_S = "schedule.max-store-down-time", 86_400

@@ -14,8 +14,6 @@ from drillyard.health.causes.cause import Cause
 from drillyard.health.findings.metrics import IS_ETCD_LEADER, NO_METRICS, MetricWindow
 from drillyard.model.topology import Role
 
-SILENT_STATES = ("Disconnected", "Down")
-
 
 @dataclass(frozen=True, slots=True)
 class StoreRecord:

@@ -14,8 +14,9 @@ from drillyard.health.findings.disks import PD_HUNG_S, PD_SLOW_S
 from drillyard.health.findings.metrics import MetricWindow
 from drillyard.health.findings.network import SLOW_LINK_S, round_trips_by_member
 from drillyard.health.findings.overload import is_under_pressure
-from drillyard.health.findings.survey import SILENT_STATES, Survey, SurveyedJob, SurveyedMember
+from drillyard.health.findings.survey import Survey, SurveyedJob, SurveyedMember
 from drillyard.model.links import CLIENTS
+from drillyard.model.observation import SILENT_STATES
 from drillyard.model.topology import Role
 from drillyard.operations.survey.pd_state import add_pd_state, read_traffic
 from drillyard.operations.survey.source import LONG_TIMEOUT_S, SurveySource, essential_timeout_s, or_none

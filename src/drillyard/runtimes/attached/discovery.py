@@ -14,7 +14,7 @@ from drillyard.clients import calls, response_parsing
 from drillyard.clients.calls import CallFailed
 from drillyard.model.deployment import TiFlashStore
 from drillyard.model.member import EMULATED, REAL, DeployedMember, EndedBy, Exit
-from drillyard.model.observation import EMULATOR_MARK, ObservedStore, ProbeFailure
+from drillyard.model.observation import EMULATOR_MARK, SILENT_STATES, ObservedStore, ProbeFailure
 from drillyard.model.topology import Role, safe_name
 from drillyard.runtimes.attached.addresses import is_address
 from drillyard.runtimes.attached.plans import KnownMember
@@ -22,7 +22,6 @@ from drillyard.runtimes.attached.plans import KnownMember
 # A store's status address is unusable with these hosts, because they point to this machine instead of the store.
 _UNADVERTISED = re.compile(r"|0\.0\.0\.0|\[::1?\]|127\.0\.0\.1|localhost")
 STATUS_PORT = "20180"
-NO_HEARTBEAT_STATES = ("Disconnected", "Down")
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,10 +108,8 @@ def down_reason(failure: ProbeFailure | None, store: ObservedStore | None, is_he
     """
     if failure is None:
         return ""
-    if store is not None and (failure.kind == calls.REFUSED or store.state in NO_HEARTBEAT_STATES):
-        return (
-            f"{failure.text}; PD {'lists' if store.state in NO_HEARTBEAT_STATES else 'still lists'} it as {store.state}"
-        )
+    if store is not None and (failure.kind == calls.REFUSED or store.state in SILENT_STATES):
+        return f"{failure.text}; PD {'lists' if store.state in SILENT_STATES else 'still lists'} it as {store.state}"
     return failure.text if failure.kind == calls.REFUSED or is_healthy is False else ""
 
 

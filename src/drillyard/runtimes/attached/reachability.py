@@ -15,10 +15,11 @@ from dataclasses import dataclass, field
 
 from drillyard.clients import calls
 from drillyard.model.member import DeployedMember
+from drillyard.model.observation import SILENT_STATES
 from drillyard.model.topology import Role
 from drillyard.runtimes.attached import queries
 from drillyard.runtimes.attached.addresses import MappedRoute
-from drillyard.runtimes.attached.discovery import NO_HEARTBEAT_STATES, MemberListing, build_member, down_reason
+from drillyard.runtimes.attached.discovery import MemberListing, build_member, down_reason
 from drillyard.runtimes.attached.plans import AttachedPlan, FirstFailure
 from drillyard.system import environment
 
@@ -95,7 +96,7 @@ def judge_reachability(
         if first is None or first.started_at != started_at:
             first = FirstFailure(store.last_heartbeat, started_at)
         found.first_failures[name] = first
-        if store.state not in NO_HEARTBEAT_STATES:
+        if store.state not in SILENT_STATES:
             is_alive = is_tunnelled or store.last_heartbeat > first.last_heartbeat
             (found.unreachable if is_alive else found.undecided).add(name)
     return found

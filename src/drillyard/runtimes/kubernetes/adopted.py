@@ -16,9 +16,9 @@ from msgspec import structs
 from drillyard.errors import MissingPermission, Misuse, NotServed
 from drillyard.model.deployment import Deployment, TidbPresence, TiFlashStore
 from drillyard.model.member import DeployedMember, EndedBy, Exit
+from drillyard.model.observation import SILENT_STATES
 from drillyard.model.topology import Purpose, Role
 from drillyard.runtimes.attached import queries, tidb
-from drillyard.runtimes.attached.discovery import NO_HEARTBEAT_STATES
 from drillyard.runtimes.attached.plans import KnownMember
 from drillyard.runtimes.attached.txn_data import TxnDataTracker
 from drillyard.runtimes.containers import PORTS
@@ -157,7 +157,7 @@ class AdoptedCluster:
             self._tidb.update(detected, self._refreshed_at)
             self._tiflash = found.listed.tiflash if found.listed else ()
             self._silent_stores = (
-                {store.address for store in found.listed.stores.values() if store.state in NO_HEARTBEAT_STATES}
+                {store.address for store in found.listed.stores.values() if store.state in SILENT_STATES}
                 if found.listed
                 else set()
             )
