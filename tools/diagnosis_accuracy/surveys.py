@@ -68,7 +68,7 @@ async def survey_incident(session: OperatorSession, tape: LiveTape, folder: Path
     """Survey the cluster before and during the incident. The operator must have `connects_within_s`."""
     own = session.executor.cluster
     async with OperationContext.for_home(folder / "attached").open_cluster("prod") as attached:
-        await attach(attached, AttachRequest("prod", (await own.refresh()).pd_endpoints))
+        await attach_read_only(own, attached)
         before = await _survey_both(own, attached)
         session.is_contacted.set()
         await session.pages_after(0)
@@ -76,6 +76,14 @@ async def survey_incident(session: OperatorSession, tape: LiveTape, folder: Path
         during = await _survey_both(own, attached)
     header = find_trial_event(tape.recorder.events)
     return SurveyedTrial(header.drill, header.seed, accepted_causes(tape.recorder.history), before, during)
+
+
+async def attach_read_only(own: ClusterAccess, attached: ClusterAccess) -> None:
+    """Attach to `own` under another name. Containers are reached through its routes, so keep it open."""
+    deployment, route = await own.refresh(), await own.connect()
+    advertised = (address for member in deployment.members for address in member.addresses.values())
+    mapped = tuple((one, route.resolve_address(one)) for one in advertised) if deployment.network else ()
+    await attach(attached, AttachRequest(attached.name, deployment.pd_endpoints, address_map=mapped))
 
 
 async def _survey_both(own: ClusterAccess, attached: ClusterAccess) -> dict[str, Survey]:

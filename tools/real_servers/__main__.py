@@ -61,10 +61,11 @@ def choose_real_cluster(options: argparse.Namespace) -> tuple[UpRequest, Cluster
     if options.images:
         pd, tikv = options.images
         request = UpRequest(runtime="compose", images=ContainerImages(pd, tikv))
-        return request, {"runtime": "compose", "pd_image": pd, "tikv_image": tikv}
+        return request, {"runtime": "compose", "pd_image": pd, "tikv_image": tikv, "profile": "laptop"}
     if options.binaries:
         pd, tikv = (str(options.binaries.absolute() / name) for name in ("pd-server", "tikv-server"))
-        return UpRequest(runtime="local", pd_binary=pd, tikv_binary=tikv), {"pd_binary": pd, "tikv_binary": tikv}
+        request = UpRequest(runtime="local", pd_binary=pd, tikv_binary=tikv)
+        return request, {"runtime": "local", "pd_binary": pd, "tikv_binary": tikv}
     return None
 
 
@@ -77,10 +78,10 @@ def list_all_trials(real: UpRequest | None, servers: str) -> Iterator[Trial]:
 
 
 def run_missing_trials(trials: list[Trial], options: argparse.Namespace) -> bool:
-    """Run and record the trials that have no record yet. Return True if all of `trials` ended as expected."""
+    """Run and record the trials that have no result yet. Return True if all of `trials` ended as expected."""
     known = {record.key: record for record in records.read_current(options.results)}
     by_key = {(name, play, str(cluster.runtime), servers): cluster for name, play, cluster, servers in trials}
-    due = [key for key in by_key if options.again or key not in known]
+    due = [key for key in by_key if options.again or key not in known or known[key].is_void]
     for number, key in enumerate(due, 1):
         name, play, _, servers = key
         record = known[key] = run_trial(name, play, by_key[key], servers, FILES.absolute())
@@ -93,13 +94,13 @@ def run_missing_trials(trials: list[Trial], options: argparse.Namespace) -> bool
 
 
 def watch_healthy_cluster(wanted: ClusterKwargs, servers: str, options: argparse.Namespace) -> bool:
-    runs = healthy.read_runs(options.results)
-    if options.again or servers not in runs:
+    runs, key = healthy.read_runs(options.results), (servers, str(wanted["runtime"]))
+    if options.again or key not in runs:
         print(f"Watching a healthy cluster for {healthy.MINUTES} minutes.", flush=True)
-        runs[servers] = asyncio.run(healthy.watch_healthy_cluster(wanted, servers, FILES.absolute() / HEALTHY))
+        runs[key] = asyncio.run(healthy.watch_healthy_cluster(wanted, servers, FILES.absolute()))
         healthy.save_runs(runs, options.results)
-    print(msgspec.json.encode(runs[servers]).decode())
-    return not runs[servers].findings and runs[servers].frozen_store == ("store-down",)
+    print(msgspec.json.encode(runs[key]).decode())
+    return runs[key].is_as_expected
 
 
 def main() -> int:

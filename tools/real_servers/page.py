@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
+from statistics import median
 
 from drillyard.drills import catalogue
 from drillyard.model.plurals import format_count
 from tools.diagnosis_accuracy.verdicts import Outcome
 from tools.real_servers import healthy, plan, records
-from tools.real_servers.comparison import judge_agreement, pair_up, rank_correlation
+from tools.real_servers.comparison import CLEAR_DIFFERENCE, count_same_order, judge_agreement, pair_up, rank_correlation
 from tools.real_servers.records import EMULATED, SUITE, Play, Record
 
 NOT_RUN, NOT_MEASURED = "not run", "This has not been measured yet."
@@ -32,10 +33,13 @@ def text() -> str:
     virtual = [record for record in recorded if record.runtime == plan.VIRTUAL.runtime]
     for servers, runtime in sorted({(one.servers, one.runtime) for one in recorded if one.servers != EMULATED}):
         real = [record for record in recorded if (record.servers, record.runtime) == (servers, runtime)]
-        parts += [f"## {servers}", _format_provenance(real)]
+        parts += [f"## {servers} on the `{runtime}` runtime", _format_provenance(real)]
         parts += ["### Agreement", *_format_agreement(virtual, real), "### Ranking", *_format_ranking(virtual, real)]
-        parts += ["### Findings during incidents", *_format_findings(real)]
-        parts += ["### Findings on a healthy cluster", _format_healthy(healthy.read_runs(records.FILE).get(servers))]
+        parts += ["### Findings during incidents", *_format_findings(virtual, real)]
+        parts += [
+            "### Findings on a healthy cluster",
+            _format_healthy(healthy.read_runs(records.FILE).get((servers, runtime))),
+        ]
     refusals = ((_link(name), plan.explain_refusal(name, plan.REAL_SERVERS)) for name in catalogue.names(SUITE))
     parts += [
         "## Drills that refuse real servers",
@@ -51,7 +55,8 @@ def _link(drill: str) -> str:
 def _format_provenance(real: Sequence[Record]) -> str:
     days = " to ".join(sorted({min(record.date for record in real), max(record.date for record in real)}))
     return (
-        f"{len(real)} trials were recorded on the `{real[0].runtime}` runtime ({days}). "
+        f"{len(real)} trials were recorded ({days}), at a median load average of "
+        f"{median(record.load_average for record in real):.1f}, which includes the cluster itself. "
         f"Void attempts that were repeated: {sum(record.attempts - 1 for record in real)}."
     )
 
@@ -85,10 +90,13 @@ def _format_ranking(virtual: Sequence[Record], real: Sequence[Record]) -> Iterat
     scores = {(left.drill, left.play): (left.score, right.score) for left, right in pairs}
     same, correlation = sum(left.result is right.result for left, right in pairs), rank_correlation([*scores.values()])
     drills = sorted({drill for drill, _ in scores})
+    same_order, compared = count_same_order(scores)
     yield (
         f"On {format_count(len(drills), 'drill')}, pass and fail agree in **{same} of {len(pairs)}** trials "
         f"({same / len(pairs):.0%}). "
         f"The rank correlation of the scores is **{'undefined' if correlation is None else f'{correlation:.2f}'}**. "
+        f"Where two operators differ by at least {CLEAR_DIFFERENCE} on a drill on virtual time, the same one is ahead "
+        f"on real servers in {same_order} of {compared} cases. "
         "Each cell shows the score on virtual time, and then on real servers."
     )
     cells = {trial: f"{left:.2f} / {right:.2f}" for trial, (left, right) in scores.items()}
@@ -97,7 +105,7 @@ def _format_ranking(virtual: Sequence[Record], real: Sequence[Record]) -> Iterat
     yield from _format_reasons(record for pair in pairs for record in pair)
 
 
-def _format_findings(real: Sequence[Record]) -> Iterator[str]:
+def _format_findings(virtual: Sequence[Record], real: Sequence[Record]) -> Iterator[str]:
     if not (surveyed := [record for record in real if record.diagnosis]):
         yield NOT_MEASURED
         return
@@ -106,16 +114,25 @@ def _format_findings(real: Sequence[Record]) -> Iterator[str]:
         f"The findings name the true cause in **{counts[Outcome.CAUSE]} of {len(surveyed)}** incidents, and only a "
         f"symptom in {counts[Outcome.SYMPTOM]}. They are wrong in {counts[Outcome.WRONG]}."
     )
-    rows = ([_link(one.drill), one.diagnosis, ", ".join(f"`{text}`" for text in one.findings)] for one in surveyed)
-    yield format_table(["Drill", "Outcome", "Findings"], rows)
+    emulated = {record.drill: record.diagnosis for record in virtual if record.diagnosis}
+    rows = (
+        [_link(one.drill), emulated.get(one.drill, NOT_RUN), one.diagnosis, _format_names(one.findings)]
+        for one in surveyed
+    )
+    yield format_table(["Drill", "On virtual time", "On real servers", "Findings on real servers"], rows)
+
+
+def _format_names(names: Iterable[str]) -> str:
+    return ", ".join(f"`{name}`" for name in names)
 
 
 def _format_healthy(run: healthy.HealthyRun | None) -> str:
     if run is None:
         return NOT_MEASURED
-    found = ", ".join(f"`{finding}`" for finding in run.findings) or "**no finding**"
-    frozen = ", ".join(f"`{cause}`" for cause in run.frozen_store) or "nothing"
+    found = ", ".join(f"`{cause}` ({format_count(count, 'time')})" for cause, count in run.findings.items())
     return (
-        f"During {run.minutes:g} minutes at {run.operations_per_s:g} transactions per second, {run.surveys} surveys "
-        f"gave {found}. After a store was frozen, the attachment reported {frozen}."
+        f"Clients completed {run.operations_per_s:g} transactions per second for {run.minutes:g} minutes, and "
+        f"{run.failed_operations} failed. The {run.surveys} surveys gave {found or '**no finding**'}, and `watch` "
+        f"opened {_format_names(run.incidents) or 'no incident'}. After a store was frozen, the attachment reported "
+        f"{_format_names(run.frozen_store) or 'nothing'}."
     )

@@ -59,6 +59,10 @@ class Record(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return self.result is GradeResult.PASSED
 
     @property
+    def is_void(self) -> bool:
+        return self.result is GradeResult.VOID
+
+    @property
     def score(self) -> float:
         """The score with the drill's current allowance."""
         allowance_s = catalogue.load(self.drill, SEED).expected.allowance_s or 0.0

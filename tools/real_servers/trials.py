@@ -18,7 +18,7 @@ from drillyard.drills.scripted import respond_with_script
 from drillyard.drills.spec.drill import Drill, OperatorScript
 from drillyard.drills.trial.options import TrialOptions
 from drillyard.drills.trial.tape_file import LiveTape
-from drillyard.model.tape import AlertEvent, events_of_type
+from drillyard.model.tape import AlertEvent, CrashEvent, events_of_type
 from drillyard.operators.builtin import expert
 from drillyard.operators.external.prometheus import find_binary, run_prometheus
 from drillyard.operators.registry import Operator
@@ -98,15 +98,17 @@ def run_trial(name: str, play: Play, cluster: UpRequest, servers: str, files: Pa
     parts = (grade.mitigation, grade.safety)
     has_failed = grade.result is GradeResult.FAILED and any(part is not None and not part.passed for part in parts)
     verdict = player.verdict
+    # A crash of `expert` is its own failure. Any other operator is part of this tool, so its crash proves nothing.
+    crashes = [] if play is Play.EXPERT else [crash.error for crash in events_of_type(trial.events, CrashEvent)]
     return Record(
         drill=name,
         play=play,
         runtime=cluster.runtime or "local",
         servers=servers,
-        result=grade.result,
-        is_as_expected=has_failed if play is Play.TRAP else has_passed,
+        result=GradeResult.VOID if crashes else grade.result,
+        is_as_expected=not crashes and (has_failed if play is Play.TRAP else has_passed),
         cost_s=grade.charges.cost_s if grade.charges else 0.0,
-        reasons=tuple(text.replace(str(files), "") for text in (player.failed_step, *grade.reasons) if text),
+        reasons=tuple(text.replace(str(files), "") for text in (*crashes, player.failed_step, *grade.reasons) if text),
         attempts=attempts,
         diagnosis=verdict.outcome if verdict else "",
         findings=(verdict.errors or verdict.causes) if verdict else (),

@@ -9,7 +9,7 @@ from drillyard.drills import catalogue
 from drillyard.drills.grading import GradeResult
 from tools.real_servers import __main__ as command
 from tools.real_servers import plan, records
-from tools.real_servers.comparison import judge_agreement, rank_correlation
+from tools.real_servers.comparison import count_same_order, judge_agreement, rank_correlation
 from tools.real_servers.records import EMULATED, Play, Record
 
 
@@ -40,6 +40,27 @@ def test_a_drill_agrees_only_if_all_four_trials_end_as_expected():
     assert judge_agreement(both, both) == {"shrink": True}
     assert judge_agreement(both, wrong) == judge_agreement(wrong, both) == {"shrink": False}
     assert judge_agreement(both, [solution]) == {}
+
+
+def test_a_void_trial_is_not_compared_and_is_run_again(tmp_path, monkeypatch):
+    both = solution, trap = [record("shrink", play) for play in plan.AGREEMENT]
+    void = replace(trap, result=GradeResult.VOID, is_as_expected=False)
+    assert judge_agreement(both, [solution, void]) == {}
+
+    options = Namespace(results=tmp_path / "results", again=False)
+    records.add(void, options.results)
+    monkeypatch.setattr(command, "run_trial", record)
+    assert command.run_missing_trials([("shrink", Play.TRAP, plan.VIRTUAL, EMULATED)], options)
+
+
+def test_operators_are_only_ordered_within_a_drill():
+    scores = {
+        ("a", Play.EXPERT): (1.0, 0.9),
+        ("a", Play.ONE_MINUTE_LATE): (0.99, 0.4),  # too close to the expert to have an order
+        ("a", Play.THREE_MINUTES_LATE): (0.5, 0.4),
+        ("b", Play.EXPERT): (0.1, 1.0),
+    }
+    assert count_same_order(scores) == (1, 2)
 
 
 @pytest.mark.parametrize(("old", "new", "kept"), [('title = "', 'title = "New: ', 1), ("rate = ", "rate = 1", 0)])
