@@ -12,6 +12,7 @@ from drillyard.model.drill_expectations import Resolution
 from drillyard.operators.builtin.expert.view import CachedClusterView, Problems
 
 GC_WAIT_S = 20.0
+DISK_USAGE_INTERVAL_S = 60.0  # TiKV measures its disk usage this often, so freed space takes as long to show
 
 
 async def handle_held_safe_point(view: CachedClusterView, services: tuple[str, ...], problems: Problems) -> Resolution:
@@ -41,6 +42,7 @@ async def collect_garbage(view: CachedClusterView, subjects: tuple[str, ...], pr
     await asyncio.sleep(GC_WAIT_S)
     for store in await view.running_members("tikv"):
         await view.run_action("compact", member=store)
+    await asyncio.sleep(DISK_USAGE_INTERVAL_S)
     return Resolution.REPAIRED
 
 
