@@ -23,7 +23,7 @@ TRAPS_SHOWN_BY_THEIR_EFFECT = (
     "pd-all-gone",
     *(pytest.param(name, marks=pytest.mark.long) for name in ("pd-quota-full", "merge-left-off")),
 )
-EXPERT_SAMPLE = ("port-taken", "store-frozen", "rolling-interrupted", "replace-store", "shrink-too-far")
+EXPERT_SAMPLE = ("port-taken", "store-frozen", "rolling-interrupted", "replace-store", "shrink-too-far", "gc-never-ran")
 SELF_HEALING_DRILL = """
 format = 2
 title = "A store is paused for longer than a repair may take to work"
