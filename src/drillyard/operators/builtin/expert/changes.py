@@ -89,9 +89,10 @@ async def _remove_stores(view: CachedClusterView, old: Sequence[str]) -> bool:
     if len(remaining) < await view.setting("replication", "max-replicas"):
         view.diagnose("too-few-stores")
         return False
+    # Raise the limits first, because PD is slow to apply a new limit to a store that has used up its old one.
+    raised = [await view.session.act("set-store-limit", rate=DRAIN_RATE, member=store) for store in remaining]
     for store in old:
         await view.run_action("remove-store", member=store)
-    raised = [await view.session.act("set-store-limit", rate=DRAIN_RATE, member=store) for store in remaining]
     is_drained = await view.wait_until(are_removed)
     for change in raised:
         await view.run_action("undo", number=change.request.number)
