@@ -1,6 +1,6 @@
 """Faults that restart a store with an empty data directory or a corrupt file: `wipe`, `wrong-data-dir`, `corrupt`.
 
-Each fault kills the store and starts it once. A store with an empty data directory tries to register with PD as a new
+Each fault kills the store and starts it again. A store with an empty data directory tries to register with PD as a new
 store. The old store is still registered at the same address, so PD rejects the new store, which then exits.
 
 The old data is never deleted while PD would still accept the old store. Once the old store has been removed from PD,
@@ -18,6 +18,8 @@ from pathlib import Path
 from drillyard.access import ClusterAccess
 from drillyard.faults.fault import Fault, FaultKind, FaultRefused, Undo
 from drillyard.faults.processes import is_deliberately_stopped, kill_and_wait
+from drillyard.health.causes.exit_diagnosis import LOG_TAIL_LINES, diagnose_exit
+from drillyard.health.exits import ExitedMember
 from drillyard.model.deployment import Operation
 from drillyard.model.member import Ability, DeployedMember
 from drillyard.model.topology import Role
@@ -26,6 +28,7 @@ from drillyard.runtimes.home import hidden_data_dir
 CORRUPTION_OFFSET, DAMAGED_BYTES = -56, 16  # just before the SST footer, in a range that a checksum covers
 PANIC_MARK = "panic_mark_file"  # real TiKV writes this file on corruption, and will not start while it exists
 EXIT_TIMEOUT_S = 60.0  # real TiKV retries its registration with PD several times before it exits
+MAX_STARTS = 5
 
 
 async def _plan_undo(cluster: ClusterAccess, fault: Fault) -> dict[str, object]:
@@ -68,9 +71,24 @@ async def _kill_and_check_needs_start(cluster: ClusterAccess, undo: Undo) -> boo
     return bool(_target_member(cluster, undo).starts == undo["starts"])
 
 
+async def _has_exited_silently(cluster: ClusterAccess, member: DeployedMember) -> bool:
+    if member.exit is None or member.exit.asked:
+        return False
+    tails = await cluster.runtime.log_tails(cluster.name, member.name, LOG_TAIL_LINES, member.exit.at)
+    return diagnose_exit(ExitedMember(member, tuple(line for tail in tails for line in tail.lines))) is None
+
+
 async def _measure_effect(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
+    """Describe the store's exit, once its log gives the reason.
+
+    A real TiKV does not flush its log on a fatal error, so the error is sometimes lost. The store is then started
+    again, as a service manager would do, because an operator would otherwise have no evidence.
+    """
     member = _target_member(cluster, undo)
     if member.running or member.exit is None or member.starts == undo["starts"]:
+        return ""
+    if member.starts < undo["starts"] + MAX_STARTS and await _has_exited_silently(cluster, member):
+        await _start_member(cluster, undo)
         return ""
     how = "a corrupt file" if fault.kind == "corrupt" else "an empty data directory"
     return f"{member.name} started with {how} and exited: {member.exit.text}"

@@ -3,8 +3,12 @@
 import asyncio
 from dataclasses import replace
 
+import pytest
+
 from drillyard.drills.trial.setup import KEYSPACE_SPLIT_KEYS
 from drillyard.drills.trial.state_reader import StateReader
+from drillyard.faults import inject
+from drillyard.faults.fault import Fault
 from drillyard.model.topology import Role, Topology
 from tests.support.pd_steps import leader
 
@@ -77,3 +81,20 @@ def test_pd_setting_its_first_cluster_version_is_not_the_operators_change(virtua
         assert seen == [None, None, "0.0.0", "8.1.0"]
 
     virtual_cluster(steps)
+
+
+@pytest.mark.parametrize(("lost_logs", "starts"), [(0, 1), (2, 3), (99, 5)])
+def test_a_fault_restarts_a_store_whose_fatal_error_was_lost(virtual_cluster, monkeypatch, lost_logs, starts):
+    async def steps(cluster):
+        before, read_logs = cluster.member("tikv1").starts, type(cluster.runtime).log_tails
+
+        async def lose_first_logs(*arguments):
+            is_lost = (await cluster.refresh()).member("tikv1").starts - before <= lost_logs
+            return () if is_lost else await read_logs(*arguments)
+
+        monkeypatch.setattr(type(cluster.runtime), "log_tails", lose_first_logs)
+        async with inject.temporary_fault(cluster, Fault("wipe", "tikv1")) as fault:
+            assert fault.has_effect
+            return (await cluster.refresh()).member("tikv1").starts - before
+
+    assert virtual_cluster(steps) == starts
