@@ -72,6 +72,9 @@ async def operate(session: OperatorSession) -> None:
             closings.append(await REPAIRS[cause](view, subjects, problems))
         elif closings:
             break
+        elif looks == LOOKS_BEFORE_FALSE_ALARM and await view.members("tikv", "exited"):
+            closings.append(Resolution.HANDED_OVER)  # a store is down for a reason that no rule recognises
+            break
         elif (had_election := await pd.had_election(view)) or looks == LOOKS_BEFORE_FALSE_ALARM:
             view.diagnose("pd-no-leader" if had_election else "false-alarm")
             break
