@@ -52,6 +52,8 @@ def parse_options() -> argparse.Namespace:
         os.environ["PATH"] = f"{options.binaries.absolute()}{os.pathsep}{os.environ['PATH']}"
     missing = [program for program in PROGRAMS if not shutil.which(program)]
     if missing and Play.RUNBOOK in options.only:
+        if options.only is not parser.get_default("only"):
+            parser.error(f"the runbook needs {', '.join(missing)}; add the missing programs to the PATH")
         print(f"Skipping the runbook, because these programs are not on the PATH: {', '.join(missing)}")
         options.only.remove(Play.RUNBOOK)
     return options

@@ -85,3 +85,13 @@ def test_an_interrupted_run_continues_with_the_unfinished_trial(tmp_path, monkey
         command.run_missing_trials(trials, options)
     assert command.run_missing_trials(trials, options)
     assert started == [Play.SOLUTION, Play.TRAP, Play.TRAP]
+
+
+def test_asking_for_the_runbook_without_its_programs_is_an_error(monkeypatch, capsys):
+    monkeypatch.setenv("PATH", "")
+    monkeypatch.setattr("sys.argv", ["real-servers"])
+    assert Play.RUNBOOK not in command.parse_options().only
+    monkeypatch.setattr("sys.argv", ["real-servers", "--only", "runbook"])
+    with pytest.raises(SystemExit, match="2"):
+        command.parse_options()
+    assert "pd-ctl" in capsys.readouterr().err
