@@ -205,7 +205,21 @@ class PdApi:
 
     async def remove_store(self, store_id: int, *, is_destroyed: bool = False) -> Any:
         """Start removing a store. Set `is_destroyed` if the store and its data are permanently lost."""
-        return await self.request("DELETE", f"/store/{store_id}{'?force=true' if is_destroyed else ''}")
+        response = await self.request("DELETE", f"/store/{store_id}{'?force=true' if is_destroyed else ''}")
+        with suppress(CallFailed):  # the removal has begun, and at worst takes longer
+            await self._cancel_moves_to(store_id)
+        return response
+
+    async def _cancel_moves_to(self, store_id: int) -> None:
+        """Cancel the scheduling operators that add a replica to the store.
+
+        PD can choose a store that has just failed as a target. Such a move blocks the store's removal until it times
+        out, which can take more than 15 minutes.
+        """
+        for operator in response_parsing.as_list(await self.request_once("GET", "/operators")):
+            if move := re.search(rf"region:(\d+)\(.*add learner peer \d+ on store {store_id}\b", str(operator)):
+                with suppress(PdHttpError):  # the move has ended in the meantime
+                    await self.request_once("DELETE", f"/operators/{move[1]}")
 
     async def is_retired(self, store_id: int) -> bool:
         """True if PD would reject the store because it was removed or declared physically destroyed."""

@@ -9,6 +9,7 @@ from drillyard.drills.trial.setup import KEYSPACE_SPLIT_KEYS
 from drillyard.drills.trial.state_reader import StateReader
 from drillyard.faults import inject
 from drillyard.faults.fault import Fault
+from drillyard.model.deployment import Operation
 from drillyard.model.topology import Role, Topology
 from tests.support.pd_steps import leader
 
@@ -98,3 +99,20 @@ def test_a_fault_restarts_a_store_whose_fatal_error_was_lost(virtual_cluster, mo
             return (await cluster.refresh()).member("tikv1").starts - before
 
     assert virtual_cluster(steps) == starts
+
+
+@pytest.mark.parametrize("is_destroyed", [False, True])
+def test_a_move_to_a_dead_store_does_not_delay_its_removal(virtual_cluster, is_destroyed):
+    async def steps(cluster):
+        [region] = await cluster.pd.regions(1)
+        stores = {f"tikv{number}": (await cluster.store_of(f"tikv{number}")).store_id for number in range(4)}
+        name = next(name for name in stores if all(peer["store_id"] != stores[name] for peer in region["peers"]))
+        await cluster.runtime.operate_member(cluster.name, name, Operation.KILL)
+        move = {"name": "add-peer", "region_id": region["id"], "store_id": stores[name]}
+        await cluster.pd.request("POST", "/operators", move)
+        await asyncio.sleep(3)
+        await cluster.pd.remove_store(stores[name], is_destroyed=is_destroyed)
+        await asyncio.sleep(30)
+        assert stores[name] not in [store.store_id for store in await cluster.pd.stores()]
+
+    virtual_cluster(steps, Topology.of(tikv=4))
