@@ -68,8 +68,8 @@ class StoreTokenBucket(Struct):
 class StoreLimits:
     """The add-peer and remove-peer token buckets of all stores.
 
-    As in PD, a changed limit takes effect only when a scheduling operator that involves the store is admitted or
-    finishes. A store with an empty bucket is not chosen for a move, so it may have to refill at its old rate first.
+    Like PD, this applies a changed limit lazily: when a scheduling operator that involves the store is admitted or
+    succeeds. A store with an empty bucket is not chosen for a move, so it may have to refill at its old rate first.
     """
 
     def __init__(self) -> None:
