@@ -129,6 +129,7 @@ class FakeCluster(ClusterAccess):
             "/region/id/7": {"id": 7, "leader": {"store_id": 0}},
             "/config": self.settings,
             "/config/schedule": {},
+            "/operators": [],
             "/config/replicate": self.settings["replication"],
             "/schedulers": sorted({name.rstrip("-0123456789") for name in self.schedulers}),
             f"/scheduler-config/{EVICTION}/list": {"store-id-ranges": {store: [] for store in evicted}},
