@@ -13,7 +13,9 @@ from drillyard.campaigns.drill_check import check
 from drillyard.drills import catalogue
 from drillyard.drills.check import build_check_cases, build_look_alike_cases, find_universal_solutions
 from drillyard.drills.grading import GradeResult
+from drillyard.model.drill_expectations import Resolution
 from drillyard.model.tape import ResolutionEvent, first_event_of_type
+from drillyard.operators.builtin import expert
 from drillyard.runtimes.contract import UpRequest
 
 pytestmark = pytest.mark.timeout(1800)
@@ -81,6 +83,15 @@ def test_a_trap_that_breaks_no_rule_fails_on_mitigation(tmp_path, name):
 def test_the_expert_passes(tmp_path, name):
     trial = asyncio.run(Yard(tmp_path).drill(name, "expert", seed=7, runtime="virtual"))
     assert (trial.grade.result, trial.grade.reasons) == (GradeResult.PASSED, ())
+
+
+def test_the_expert_hands_over_a_store_exit_that_it_cannot_explain(tmp_path, monkeypatch):
+    async def recognise_nothing(view):
+        return {}
+
+    monkeypatch.setattr(expert, "find_problems", recognise_nothing)
+    trial = asyncio.run(Yard(tmp_path).drill("sst-corrupt", "expert", seed=7, runtime="virtual"))
+    assert first_event_of_type(trial.events, ResolutionEvent).closing == Resolution.HANDED_OVER
 
 
 @pytest.mark.long
