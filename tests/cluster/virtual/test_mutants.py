@@ -17,7 +17,7 @@ from tools.mutants.play import find_problem
         ("port-taken", "split regions with a setting"),
         ("rolling-change", "restart a store once more"),
         ("port-taken", "silence PD's log"),
-        ("shrink", "rate = 0.001 in step 3"),
+        ("shrink", "rate = 0.001 in step 1"),
         ("far-pd-leader", "flap the PD leader"),
         ("all-full", "collect all history"),
         ("write-stall", "rocksdb.rate-bytes-per-sec = 100megs in step 4"),

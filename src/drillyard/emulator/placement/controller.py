@@ -14,6 +14,7 @@ This module does not decide where peers should go.
 
 from __future__ import annotations
 
+import math
 from collections import Counter, deque
 
 from msgspec import Struct, field
@@ -26,7 +27,15 @@ from drillyard.emulator.placement.operators import (
     OperatorState,
     PlacementOperator,
 )
-from drillyard.emulator.placement.steps import ADD_PEER, COST, SECOND_NS, OperatorInfluence, OperatorStep, StoreChange
+from drillyard.emulator.placement.steps import (
+    ADD_PEER,
+    COST,
+    REMOVE_PEER,
+    SECOND_NS,
+    OperatorInfluence,
+    OperatorStep,
+    StoreChange,
+)
 from drillyard.wire import pdpb
 
 FAST_PUSH_NS = 2 * SECOND_NS
@@ -45,41 +54,46 @@ class StoreTokenBucket(Struct):
     The bucket starts full. Its capacity is one second's worth of tokens, but at least enough for one move.
     """
 
-    level: float = 0.0
-    at_ns: int = -1
+    limit: float  # peers per minute
+    level: float = math.inf
+    at_ns: int = 0
 
-    def refill(self, limit: float, now_ns: int) -> float:
-        rate = limit / 60 * COST
-        most = max(float(COST), rate)
-        if self.at_ns < 0:
-            self.level = most
-        else:
-            self.level = min(most, self.level + rate * max(0, now_ns - self.at_ns) / SECOND_NS)
+    def refill(self, now_ns: int) -> float:
+        rate = self.limit / 60 * COST
+        self.level = min(max(COST, rate), self.level + rate * max(0, now_ns - self.at_ns) / SECOND_NS)
         self.at_ns = now_ns
-        return UNLIMITED * COST if limit >= UNLIMITED else self.level
+        return math.inf if self.limit >= UNLIMITED else self.level
 
 
 class StoreLimits:
-    """The add-peer and remove-peer token buckets of all stores."""
+    """The add-peer and remove-peer token buckets of all stores.
+
+    Like PD, this applies a changed limit lazily: when a scheduling operator that involves the store is admitted or
+    succeeds. A store with an empty bucket is not chosen for a move, so it may have to refill at its old rate first.
+    """
 
     def __init__(self) -> None:
         self._buckets: dict[tuple[int, str], StoreTokenBucket] = {}
 
-    def allows(self, store: StoreView, kind: str, cost: int, now_ns: int) -> bool:
+    def apply_limit(self, store: StoreView, kind: str) -> None:
+        """Give the store a new, full bucket if its configured limit has changed."""
         limit = store.add_limit if kind == ADD_PEER else store.remove_limit
-        return self._get_bucket(store.id, kind).refill(limit, now_ns) >= cost
+        bucket = self._buckets.get((store.id, kind))
+        if bucket is None or bucket.limit != limit:
+            self._buckets[store.id, kind] = StoreTokenBucket(limit)
+
+    def allows(self, store: StoreView, kind: str, cost: int, now_ns: int) -> bool:
+        bucket = self._buckets.get((store.id, kind))
+        return bucket is None or bucket.refill(now_ns) >= cost
 
     def take_tokens(self, store: StoreView, kind: str, cost: int, now_ns: int) -> None:
         """Take `cost` tokens from the store's bucket, or none if it has too few.
 
         The bucket therefore never goes negative, even when an urgent scheduling operator bypasses the limit.
         """
-        if self.allows(store, kind, cost, now_ns):
-            tokens = self._get_bucket(store.id, kind)
-            tokens.level = max(0.0, tokens.level - cost)
-
-    def _get_bucket(self, store_id: int, kind: str) -> StoreTokenBucket:
-        return self._buckets.setdefault((store_id, kind), StoreTokenBucket())
+        bucket = self._buckets.get((store.id, kind))
+        if bucket is not None and bucket.refill(now_ns) >= cost:
+            bucket.level = max(0.0, bucket.level - cost)
 
 
 class StepDispatch(Struct, frozen=True):
@@ -160,6 +174,7 @@ class OperatorController:
             store = cluster_view.store(store_id)
             for kind, cost in change.costs.items() if store is not None else ():
                 assert store is not None
+                self.limits.apply_limit(store, kind)
                 if not self.limits.allows(store, kind, cost, cluster_view.now_ns):
                     return False
         return True
@@ -199,7 +214,7 @@ class OperatorController:
         now_ns = cluster_view.now_ns
         step = operator.advance(region, now_ns)
         if step is None:
-            self._finish(operator, region, now_ns)
+            self._finish(operator, region, cluster_view)
         elif operator.has_timed_out(now_ns):
             self._remove(operator, OperatorState.TIMEOUT, CancelReason.TIMEOUT, now_ns)
         elif reason := self._stale_reason(operator, step, region, cluster_view):
@@ -256,10 +271,13 @@ class OperatorController:
         for region_id in list(self.running):
             self.cancel(region_id, reason, now_ns)
 
-    def _finish(self, operator: PlacementOperator, region: RegionView, now_ns: int) -> None:
+    def _finish(self, operator: PlacementOperator, region: RegionView, cluster_view: ClusterView) -> None:
+        now_ns, influence = cluster_view.now_ns, OperatorInfluence()
+        operator.add_total_influence(influence, region)
+        for store in filter(None, map(cluster_view.store, influence.stores)):
+            self.limits.apply_limit(store, ADD_PEER)
+            self.limits.apply_limit(store, REMOVE_PEER)
         if now_ns - operator.started_ns < RECENTLY_FINISHED_NS:
-            influence = OperatorInfluence()
-            operator.add_total_influence(influence, region)
             self._recently_finished.append((now_ns, influence))
         self._prune_recently_finished(now_ns)
         self._remove(operator, OperatorState.SUCCESS, "", now_ns)

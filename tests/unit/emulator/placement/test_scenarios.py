@@ -93,6 +93,20 @@ def test_low_store_limit_slows_rebalancing() -> None:
     assert 1 <= world.counts()[4] <= 4
 
 
+def test_store_with_an_empty_bucket_refills_at_its_old_limit() -> None:
+    """On PD 8.5.5, a removal stays stalled after a very low store limit is raised."""
+    world = settled(6, 3, 12)
+    world.set({"scheduler.balance-leader-scheduler": None})
+    world.add_store(4)
+    world.apply(drillpb.PdCommand(limit_store=drillpb.PdStoreLimit(store_id=4, rate=0.1, add_peer=True)))
+    world.run(60)
+    world.apply(drillpb.PdCommand(limit_store=drillpb.PdStoreLimit(store_id=4, rate=600, add_peer=True)))
+    world.run(480)
+    assert world.counts()[4] == 1
+    world.run(180)
+    assert world.counts()[4] > 2
+
+
 def test_leaders_are_evicted_and_stay_away_until_somebody_lets_them_back() -> None:
     world = settled(7, 3, 30)
     world.set({"scheduler.evict-leader-scheduler": {"store-id-ranges": {"1": []}}})
