@@ -110,13 +110,15 @@ def _format_findings(virtual: Sequence[Record], real: Sequence[Record]) -> Itera
         yield NOT_MEASURED
         return
     counts = Counter(record.diagnosis for record in surveyed)
+    false_alarms = sum(record.diagnosis == Outcome.CAUSE and not record.findings for record in surveyed)
     yield (
-        f"The findings name the true cause in **{counts[Outcome.CAUSE]} of {len(surveyed)}** incidents, and only a "
-        f"symptom in {counts[Outcome.SYMPTOM]}. They are wrong in {counts[Outcome.WRONG]}."
+        f"The findings name the true cause in **{counts[Outcome.CAUSE] - false_alarms} of {len(surveyed)}** "
+        f"incidents, and only a symptom in {counts[Outcome.SYMPTOM]}. They are wrong in {counts[Outcome.WRONG]}. "
+        f"False alarms that correctly gave no finding: {false_alarms}."
     )
     emulated = {record.drill: record.diagnosis for record in virtual if record.diagnosis}
     rows = (
-        [_link(one.drill), emulated.get(one.drill, NOT_RUN), one.diagnosis, _format_names(one.findings)]
+        [_link(one.drill), emulated.get(one.drill, NOT_RUN), one.diagnosis, _format_names(one.findings) or "none"]
         for one in surveyed
     )
     yield format_table(["Drill", "On virtual time", "On real servers", "Findings on real servers"], rows)
