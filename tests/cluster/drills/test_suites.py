@@ -57,6 +57,12 @@ def test_every_solution_passes(tmp_path, name):
     run_check_cases(tmp_path, [proof for proof in build_check_cases(name, 1) if proof.must_pass])
 
 
+@pytest.mark.parametrize("name", catalogue.names("basics"))
+def test_doing_nothing_fails_a_basic_drill(tmp_path, name):
+    [found] = run_check_cases(tmp_path, [case for case in build_check_cases(name, 1) if case.name == "none"])
+    assert not found.trial.grade.mitigation.passed
+
+
 def test_all_full_starts_when_two_stores_fill_up_before_the_third(tmp_path):
     run_check_cases(tmp_path, [case for case in build_check_cases("all-full", 2452) if case.must_pass])
 
