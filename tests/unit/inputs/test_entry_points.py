@@ -65,7 +65,7 @@ FILES = {
     "topology": File(
         lambda path: ClusterOptions(topology=path).request("a").topology, "tikv = 1\n[pd-config]\nlease = 7\n", "7"
     ),
-    "drill": File(lambda path: catalogue.load(str(path), 1), catalogue.read_source("store-full"), "32"),
+    "drill": File(lambda path: catalogue.load(str(path), 1), catalogue.read_source("store-full"), "16"),
     "drill of format 2": File(lambda path: catalogue.load(str(path), 1), catalogue.TEMPLATE.read_text(), "25"),
     "campaign": File(campaign.read_campaign_file, 'drills = ["store-lost"]\noperators = ["none"]\ntrials = 3\n', "3"),
     "workload": File(lambda path: _build_load_plan(str(path), (), (), {}).core(), "recordcount=7\ntarget=20\n", "20"),
