@@ -289,6 +289,7 @@ class LinkFaultController:
         self._links: dict[ServerProtocol, LinkFaultProxy] = {}
         self._closed_stats: dict[LinkFaultRule, _LinkStats] = {}  # accumulated statistics of closed connections
         self._rule_set = LinkRules((), 0.0)
+        self._sockets_by_pid: dict[int, set[int]] = {}
         self._timer: asyncio.TimerHandle | None = None
 
     # ---- connections ----
@@ -304,11 +305,20 @@ class LinkFaultController:
         if (link := self._links.pop(protocol, None)) is not None:
             self._closed_stats[link.rule] = _merge_stats((self._closed_stats.get(link.rule, _LinkStats()), link.stats))
 
-    def socket_ids(self, pids: Iterable[int]) -> set[int]:
-        """Return the ids of all sockets that these processes have open."""
+    def socket_ids(self, pids: Sequence[int]) -> set[int]:
+        """Return the ids of all sockets that these processes have open.
+
+        Listing sockets blocks all traffic, and doing it for each connection of a burst can cost a PD leader its lease.
+        The lists are therefore reused until the next iteration of the event loop. Any connection that is registered by
+        then was accepted before they were made.
+        """
         from drillyard.emulator.host.socket_owners import process_socket_ids  # only needed during a network fault
 
-        return set[int]().union(*map(process_socket_ids, pids))
+        if not self._sockets_by_pid:
+            asyncio.get_running_loop().call_soon(self._sockets_by_pid.clear)
+        for pid in set(pids) - self._sockets_by_pid.keys():
+            self._sockets_by_pid[pid] = process_socket_ids(pid)
+        return set[int]().union(*(self._sockets_by_pid[pid] for pid in pids))
 
     def peer_socket_id(self, transport: asyncio.Transport) -> int:
         from drillyard.emulator.host.socket_owners import remote_socket_id

@@ -12,6 +12,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock, call
 
 import httpx
 import pytest
@@ -140,6 +141,22 @@ def test_remote_socket_is_mapped_to_its_process(monkeypatch: pytest.MonkeyPatch,
             assert number in socket_owners.process_socket_ids(os.getpid())
             assert number not in socket_owners.process_socket_ids(os.getppid())
             assert number != socket_owners.remote_socket_id(here.getpeername(), here.getsockname())
+
+
+def test_sockets_are_listed_once_per_loop_iteration(run, monkeypatch):
+    list_sockets = Mock(wraps=socket_owners.process_socket_ids)
+    monkeypatch.setattr(socket_owners, "process_socket_ids", list_sockets)
+
+    async def scenario():
+        links = LinkFaultController()
+        before = links.socket_ids(ME)
+        assert links.socket_ids((*ME, os.getppid())) >= before == links.socket_ids(ME)
+        assert list_sockets.call_args_list == [call(os.getpid()), call(os.getppid())]
+        with socket.create_server(("127.0.0.1", 0)):
+            await asyncio.sleep(0)
+            assert links.socket_ids(ME) - before, "a socket that was opened later must be found"
+
+    run(scenario())
 
 
 def test_rules_do_not_affect_other_processes(run: Any, tmp_path: Path) -> None:
