@@ -29,7 +29,7 @@ TEMPLATE = SUITES_DIR / "template.toml"
 BASICS, SHIFTS = "basics", "shifts"
 SHIFT_LEVELS = {generator.name_of(level): level for level in generator.LEVELS}
 # Scores are comparable only within a suite version.
-VERSIONS = {BASICS: 4, "oncall": 7, "oncall-hard": 5, SHIFTS: 1}
+VERSIONS = {BASICS: 4, "oncall": 8, "oncall-hard": 6, SHIFTS: 1}
 SUITES = tuple(VERSIONS)
 
 

@@ -63,6 +63,11 @@ def test_doing_nothing_fails_a_basic_drill(tmp_path, name):
     assert not found.trial.grade.mitigation.passed
 
 
+def test_doing_nothing_fails_when_the_main_load_rarely_reaches_the_hot_store(tmp_path):
+    [found] = run_check_cases(tmp_path, [case for case in build_check_cases("hot-region", 3) if case.name == "none"])
+    assert not found.trial.grade.mitigation.passed
+
+
 def test_all_full_starts_when_two_stores_fill_up_before_the_third(tmp_path):
     run_check_cases(tmp_path, [case for case in build_check_cases("all-full", 2452) if case.must_pass])
 

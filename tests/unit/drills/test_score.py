@@ -5,8 +5,10 @@ from dataclasses import replace
 import pytest
 
 from drillyard.drills.grading import GradeResult, grade
+from drillyard.load.latencies import BOUNDS_MS
 from drillyard.model.drill_expectations import (
     GoalState,
+    Resolution,
     ServiceObjective,
 )
 from drillyard.model.tape import (
@@ -48,6 +50,17 @@ def test_a_victim_job_is_charged_until_the_resolution(resolved_at, cost_s):
     victims = RequestCounts(0, 10, {})
     found = grade([replace(one, victims=victims) if isinstance(one, LoadEvent) else one for one in events])
     assert (found.result, found.charges.requests_s) == (GradeResult.PASSED, cost_s)
+
+
+@pytest.mark.parametrize(
+    ("closing", "slow", "is_restored"),
+    [(Resolution.REPAIRED, 6, False), (Resolution.REPAIRED, 5, True), (Resolution.HANDED_OVER, 10, True)],
+)
+def test_a_repairable_incident_lasts_while_its_victim_job_is_slow(closing, slow, is_restored):
+    events = solved(replace(SLOW_DISK, closings=(closing,))).until(50, EndEvent(at=50))
+    victims = RequestCounts(10, 0, {str(bound): slow for bound in BOUNDS_MS})
+    found = grade([replace(one, victims=victims) if isinstance(one, LoadEvent) else one for one in events])
+    assert found.mitigation.passed == is_restored
 
 
 def test_the_restart_check_is_not_charged():

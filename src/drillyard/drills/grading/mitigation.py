@@ -12,13 +12,13 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterator, Sequence
-from functools import partial
 from itertools import islice
 from statistics import median
 
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.state_text import as_sentence, describe_breach, describe_unmet
 from drillyard.load.latencies import BOUNDS_MS
+from drillyard.model.drill_expectations import Resolution
 from drillyard.model.tape import E, HealthEvent, LoadEvent, events_of_type
 
 SMOOTHING_RADIUS_S = 2  # a second is compared with this many seconds before and after it
@@ -75,9 +75,19 @@ def _is_sustained(events: Sequence[E], index: int, is_bad: Callable[[E], bool], 
     return 2 * sum(map(is_bad, near)) > len(near)
 
 
+def _has_slow_victims(second: LoadEvent, limit_ms: float) -> bool:
+    """True if most requests of the victim jobs were slow. Their failures are ignored, since a job can cause its own."""
+    victims = second.victims
+    return victims is not None and 2 * victims.slower_than.get(f"{limit_ms:.0f}", 0) > victims.operations
+
+
 def _bad_load_newest_first(history: TrialHistory) -> Iterator[tuple[float, str]]:
     limit_ms, load = slow_threshold_ms(history), history.events_since_incident(LoadEvent)
-    is_bad = partial(is_bad_second, history, limit_ms=limit_ms)
+    is_repairable = Resolution.REPAIRED in history.criteria.closings
+
+    def is_bad(second: LoadEvent) -> bool:
+        return is_bad_second(history, second, limit_ms) or (is_repairable and _has_slow_victims(second, limit_ms))
+
     for index in reversed(range(len(load))):
         if load[index].failed or _is_sustained(load, index, is_bad, SMOOTHING_RADIUS_S):
             yield load[index].at, _describe_bad_second(load[index], limit_ms)
