@@ -110,7 +110,7 @@ _EXPORTS = {  # module -> the public names that it defines
     "watch.finding_tracker": ("FindingsUpdate", "FindingEvent", "TrackedFinding"),
     "watch.watcher": ("Health",),
 }
-__version__ = "0.9.3"
+__version__ = "0.10.0"
 
 
 def __getattr__(name: str) -> Any:

@@ -1,4 +1,4 @@
-"""Serve an ASGI application on loopback with uvicorn, which is installed by the `mcp` and `web` extras."""
+"""Serve an ASGI application on loopback with uvicorn."""
 
 from __future__ import annotations
 

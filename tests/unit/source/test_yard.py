@@ -44,7 +44,7 @@ def run_yard(checkout: Path, python: str, uv: str, *arguments: str) -> subproces
 
 @pytest.mark.parametrize(
     ("command", "has_extras"),
-    [("version", False), ("drill run x --operator rules", False), ("drill run x --operator mcp", True), ("web", True)],
+    [("version", False), ("drill run x --operator rules", False), ("drill run x --operator mcp", True), ("web", False)],
 )
 def test_commands_get_the_packages_that_they_need(tmp_path: Path, command: str, has_extras: bool) -> None:
     run_yard(tmp_path, "#!/bin/sh\n", '#!/bin/sh\necho "$*" >> "$(dirname "$0")/calls"\n', *command.split())

@@ -245,8 +245,7 @@ def web(port: int, policy: str, name: str) -> int:
     command.is_endless = True
 
     async def execute() -> int:
-        with require_extra("web"):
-            from drillyard.web.dashboard import serve_dashboard
+        from drillyard.web.dashboard import serve_dashboard
         from drillyard.web.session import DashboardSession
 
         session = DashboardSession(yard.home, name, may_act=policy != "look")

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from drillyard.cli.commands.common import TIMEOUT, begin_command, option, require_extra, run_with_recovery
+from drillyard.cli.commands.common import TIMEOUT, begin_command, option, run_with_recovery
 from drillyard.cli.help_pages import DocumentedCommand
 
 if TYPE_CHECKING:
@@ -48,8 +48,8 @@ def practice(drill: str, group: str, difficulty: str, guided: bool, **wanted: An
         if wanted["is_list"]:
             _print_progress(yard.home)
             return 0
-        with require_extra("web"):
-            from drillyard.web.practice import Practice
+        from drillyard.web.practice import Practice
+
         rounds = Practice(yard, wanted["name"], wanted["time_limit_s"], console.print_line)
         await rounds.serve(Choice(drill, group, difficulty), wanted["seed"], wanted["port"], on_ready, is_guided=guided)
         return 0
