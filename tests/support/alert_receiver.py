@@ -7,8 +7,10 @@ import queue
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
-from http.server import BaseHTTPRequestHandler, HTTPServer
+from http.server import BaseHTTPRequestHandler
 from typing import Any
+
+from tests.support.http_servers import LoopbackServer
 
 Alerts = queue.Queue[dict[str, Any]]
 
@@ -29,7 +31,7 @@ def receive_alerts() -> Iterator[tuple[str, Alerts]]:
         def log_message(self, *_: object) -> None:
             pass
 
-    with HTTPServer(("127.0.0.1", 0), Handler) as server:
+    with LoopbackServer(Handler) as server:
         thread = threading.Thread(target=server.serve_forever)
         thread.start()
         try:

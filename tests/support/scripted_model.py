@@ -15,6 +15,7 @@ import threading
 import time
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from socketserver import TCPServer
 
 INPUT_TOKENS, OUTPUT_TOKENS = 1000, 10  # per reply
 LAST_WORDS = "The store is <b>running</b> again."
@@ -147,10 +148,18 @@ class _Handler(BaseHTTPRequestHandler):
         pass
 
 
+class _Server(ThreadingHTTPServer):
+    """Like `http_servers.ThreadingLoopbackServer`, which this file cannot import when it runs as a program."""
+
+    def server_bind(self):
+        TCPServer.server_bind(self)
+        self.server_name, self.server_port = self.socket.getsockname()
+
+
 @contextmanager
 def serve_model(failure=lambda: "", port=0):
     """Yield the base URL. For each request, `failure` returns "", an HTTP status, "drop" or "slow-end"."""
-    with ThreadingHTTPServer(("127.0.0.1", port), _Handler) as server:
+    with _Server(("127.0.0.1", port), _Handler) as server:
         server.failure = failure
         threading.Thread(target=server.serve_forever, daemon=True).start()
         try:

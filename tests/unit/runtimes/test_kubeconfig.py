@@ -8,7 +8,7 @@ import socket
 import ssl
 import threading
 from contextlib import ExitStack
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from http.server import BaseHTTPRequestHandler
 from pathlib import Path
 
 import httpx2
@@ -19,6 +19,7 @@ from drillyard.runtimes.kubernetes import api, kubeconfig
 from drillyard.runtimes.kubernetes.credentials import fetch_credentials
 from drillyard.runtimes.kubernetes.plans import KubeLocation
 from drillyard.runtimes.kubernetes.transport import proxy_from_environment
+from tests.support.http_servers import ThreadingLoopbackServer
 from tests.support.tls_files import write_certificate
 
 V1 = "client.authentication.k8s.io/v1"
@@ -48,7 +49,7 @@ class Handler(BaseHTTPRequestHandler):
 @pytest.fixture
 def serve(tmp_path):
     def start(host="", *, has_tls=True):
-        server = stack.enter_context(ThreadingHTTPServer(("127.0.0.1", 0), Handler))
+        server = stack.enter_context(ThreadingLoopbackServer(Handler))
         server.seen, server.certificates = [], []
         server.url = f"http{'s' * has_tls}://127.0.0.1:{server.server_port}"
         server.cluster = {"server": server.url}

@@ -6,6 +6,7 @@ import socket
 import sys
 import tempfile
 import threading
+from http.server import BaseHTTPRequestHandler
 from types import SimpleNamespace
 
 import pytest
@@ -14,6 +15,7 @@ from drillyard.errors import StartRefused
 from drillyard.runtimes import journal
 from drillyard.runtimes.local import connections, file_limits
 from drillyard.runtimes.local.keeper import Keeper
+from tests.support.http_servers import LoopbackServer, ThreadingLoopbackServer
 
 
 class SmallBuffers(socket.socket):
@@ -76,3 +78,10 @@ def test_an_infinite_hard_limit_is_tried_before_a_real_store_starts(tmp_path, mo
     with pytest.raises(StartRefused, match="tikv0 needs 100 open files, but the system limit is lower") as refused:
         file_limits.check(plan, members)
     assert "kern.maxfilesperproc" in refused.value.fix
+
+
+@pytest.mark.parametrize("server", [LoopbackServer, ThreadingLoopbackServer])
+def test_the_http_servers_of_the_tests_do_not_look_up_their_name(monkeypatch, server):
+    monkeypatch.delattr(socket, "getfqdn")
+    with server(BaseHTTPRequestHandler) as bound:
+        assert bound.server_port
