@@ -16,11 +16,11 @@
 #   export PD_PORT=12379 TIKV_PORT=30160 TIKV_STATUS_PORT=30180
 #   docker compose -p second -f subjects/tikv/docker-compose.yaml up -d
 #
-# Memory. PD_MEMORY and TIKV_MEMORY set the limit per container (6 GiB in total by default). TiKV uses 45 %
-# of its limit for the block cache.
+# Memory. PD_MEMORY and TIKV_MEMORY set the limit per container (6 GiB in total by default). If you lower
+# TIKV_MEMORY, lower the cache and buffer sizes in the settings in proportion.
 #
-# Settings are at the end of the file. Without them, each TiKV requires 123,880 open files, reserves 1 % of the disk,
-# and (in 8.5.5) spends 20 s at shutdown trying to transfer its leaders.
+# Settings are at the end of the file. Without them, each TiKV can outgrow its memory limit, requires 123,880 open
+# files, reserves 1 % of the disk, and (in 8.5.5) spends 20 s at shutdown trying to transfer its leaders.
 #
 # Open files. TIKV_OPEN_FILES sets each TiKV's limit. It must be at least 1000 + 2 x rocksdb.max-open-files +
 # raftdb.max-open-files, and at most the hard limit of the Docker daemon.
@@ -29,8 +29,8 @@
 # `start_interval`.) The checks use curl or wget, whichever the image has. They fall back to 127.0.0.1, because
 # BusyBox's wget tries only one address for localhost, which may be ::1.
 #
-# A PD is healthy once a leader has been elected. A TiKV is healthy once it responds and PD has listed it as Up,
-# about 10 s after it starts. Run `drillyard verify` to check the whole cluster.
+# A PD is healthy while it can reach a leader, even if another PD hangs. A TiKV is healthy once it responds and PD has
+# listed it as Up, about 10 s after it starts. Run `drillyard verify` to check the whole cluster.
 
 services:
   pd0:
@@ -48,7 +48,7 @@ services:
     volumes:
       - pd0-data:/data
     healthcheck:
-      test: ["CMD-SHELL", "unset http_proxy all_proxy ALL_PROXY; if command -v curl >/dev/null; then curl -fsS -m 2 -o /dev/null http://localhost:2379/pd/api/v1/health; else wget -q -T 1 -O /dev/null http://localhost:2379/pd/api/v1/health || wget -q -T 1 -O /dev/null http://127.0.0.1:2379/pd/api/v1/health; fi"]
+      test: ["CMD-SHELL", "unset http_proxy all_proxy ALL_PROXY; if command -v curl >/dev/null; then curl -fsS -m 2 -o /dev/null http://localhost:2379/pd/api/v1/ping; else wget -q -T 1 -O /dev/null http://localhost:2379/pd/api/v1/ping || wget -q -T 1 -O /dev/null http://127.0.0.1:2379/pd/api/v1/ping; fi"]
       interval: 2s
       timeout: 3s
       retries: 10
@@ -70,7 +70,7 @@ services:
     volumes:
       - pd1-data:/data
     healthcheck:
-      test: ["CMD-SHELL", "unset http_proxy all_proxy ALL_PROXY; if command -v curl >/dev/null; then curl -fsS -m 2 -o /dev/null http://localhost:2379/pd/api/v1/health; else wget -q -T 1 -O /dev/null http://localhost:2379/pd/api/v1/health || wget -q -T 1 -O /dev/null http://127.0.0.1:2379/pd/api/v1/health; fi"]
+      test: ["CMD-SHELL", "unset http_proxy all_proxy ALL_PROXY; if command -v curl >/dev/null; then curl -fsS -m 2 -o /dev/null http://localhost:2379/pd/api/v1/ping; else wget -q -T 1 -O /dev/null http://localhost:2379/pd/api/v1/ping || wget -q -T 1 -O /dev/null http://127.0.0.1:2379/pd/api/v1/ping; fi"]
       interval: 2s
       timeout: 3s
       retries: 10
@@ -92,7 +92,7 @@ services:
     volumes:
       - pd2-data:/data
     healthcheck:
-      test: ["CMD-SHELL", "unset http_proxy all_proxy ALL_PROXY; if command -v curl >/dev/null; then curl -fsS -m 2 -o /dev/null http://localhost:2379/pd/api/v1/health; else wget -q -T 1 -O /dev/null http://localhost:2379/pd/api/v1/health || wget -q -T 1 -O /dev/null http://127.0.0.1:2379/pd/api/v1/health; fi"]
+      test: ["CMD-SHELL", "unset http_proxy all_proxy ALL_PROXY; if command -v curl >/dev/null; then curl -fsS -m 2 -o /dev/null http://localhost:2379/pd/api/v1/ping; else wget -q -T 1 -O /dev/null http://localhost:2379/pd/api/v1/ping || wget -q -T 1 -O /dev/null http://127.0.0.1:2379/pd/api/v1/ping; fi"]
       interval: 2s
       timeout: 3s
       retries: 10
@@ -232,40 +232,109 @@ volumes:
 configs:
   tikv0-config:
     content: |
+      [raft-engine]
+      memory-limit = "64MB"
+
       [raftdb]
       max-open-files = 256
+
+      [raftdb.defaultcf]
+      write-buffer-size = "16MB"
 
       [rocksdb]
       max-open-files = 256
 
+      [rocksdb.defaultcf]
+      write-buffer-size = "32MB"
+
+      [rocksdb.lockcf]
+      write-buffer-size = "8MB"
+
+      [rocksdb.raftcf]
+      write-buffer-size = "4MB"
+
+      [rocksdb.writecf]
+      write-buffer-size = "16MB"
+
       [server]
+      end-point-memory-quota = "128MB"
       graceful-shutdown-timeout = "0s"
 
       [storage]
+      memory-quota = "128MB"
       reserve-space = "0MB"
+
+      [storage.block-cache]
+      capacity = "512MB"
   tikv1-config:
     content: |
+      [raft-engine]
+      memory-limit = "64MB"
+
       [raftdb]
       max-open-files = 256
+
+      [raftdb.defaultcf]
+      write-buffer-size = "16MB"
 
       [rocksdb]
       max-open-files = 256
 
+      [rocksdb.defaultcf]
+      write-buffer-size = "32MB"
+
+      [rocksdb.lockcf]
+      write-buffer-size = "8MB"
+
+      [rocksdb.raftcf]
+      write-buffer-size = "4MB"
+
+      [rocksdb.writecf]
+      write-buffer-size = "16MB"
+
       [server]
+      end-point-memory-quota = "128MB"
       graceful-shutdown-timeout = "0s"
 
       [storage]
+      memory-quota = "128MB"
       reserve-space = "0MB"
+
+      [storage.block-cache]
+      capacity = "512MB"
   tikv2-config:
     content: |
+      [raft-engine]
+      memory-limit = "64MB"
+
       [raftdb]
       max-open-files = 256
+
+      [raftdb.defaultcf]
+      write-buffer-size = "16MB"
 
       [rocksdb]
       max-open-files = 256
 
+      [rocksdb.defaultcf]
+      write-buffer-size = "32MB"
+
+      [rocksdb.lockcf]
+      write-buffer-size = "8MB"
+
+      [rocksdb.raftcf]
+      write-buffer-size = "4MB"
+
+      [rocksdb.writecf]
+      write-buffer-size = "16MB"
+
       [server]
+      end-point-memory-quota = "128MB"
       graceful-shutdown-timeout = "0s"
 
       [storage]
+      memory-quota = "128MB"
       reserve-space = "0MB"
+
+      [storage.block-cache]
+      capacity = "512MB"

@@ -40,7 +40,7 @@ MONITORING = FILE.with_name("monitoring.yaml")
 OLD_FILE = Path(__file__).with_name("compose-ba2a10a.yaml")
 pytestmark = pytest.mark.timeout(600)  # the tests take minutes on a busy machine
 
-PD_PATH = "/pd/api/v1/health"
+PD_PATH = "/pd/api/v1/ping"
 TIKV_PATH = "/status"
 
 

@@ -25,9 +25,15 @@ REAL_PD_GRACE_S = 50
 GRACE_S = {Role.PD: REAL_PD_GRACE_S, Role.TIKV: 20}
 
 
-def container_settings(topology: Topology, member: Member) -> Config:
-    """Return the settings for a container's configuration file. If there are none, no file is mounted."""
-    return {**(store_settings.SMALL_MACHINE if member.role is Role.TIKV else {}), **topology.overrides_of(member)}
+def container_settings(topology: Topology, member: Member, store_memory: int = 0) -> Config:
+    """Return the settings for a container's configuration file. If there are none, no file is mounted.
+
+    `store_memory` is a store's memory limit in bytes, or 0 if it has none.
+    """
+    if member.role is not Role.TIKV:
+        return topology.overrides_of(member)
+    sizes = store_settings.memory_settings(store_memory)
+    return {**store_settings.SMALL_MACHINE, **sizes, **topology.overrides_of(member)}
 
 
 def container_run(member: DeployedMember) -> Run:

@@ -50,9 +50,11 @@ PORT_VARIABLES: Mapping[tuple[Role, Purpose], str] = {  # apply to the first mem
 PORT_ALIASES = {name: name.replace("_PORT", "_HOST_PORT") for name in PORT_VARIABLES.values()}
 CONFIG_PATH = "/etc/drillyard/config.toml"
 STORE_UP_MARKER = "/dev/shm/store-was-up"  # noqa: S108 - a marker in the container, cleared on restart
-HEALTH_PATHS = {Role.PD: "/pd/api/v1/health", Role.TIKV: "/status"}
+# A PD forwards /ping to the leader, and fails it if there is none. /pd/api/v1/health does too, but the leader then
+# polls the members one after the other, and waits 3 s for each one that hangs.
+HEALTH_PATHS = {Role.PD: "/pd/api/v1/ping", Role.TIKV: "/status"}
 HEALTH_PURPOSE = {Role.PD: Purpose.CLIENT, Role.TIKV: Purpose.STATUS}
-CACHE_SHARE = 0.45  # fraction of its memory limit that real TiKV uses for the block cache
+DEFAULT_STORE_MEMORY = parse_bytes(DEFAULTS[TIKV_MEMORY])
 
 _PLAIN_KEY = re.compile(r"[a-z][a-z0-9_-]*[0-9]")  # names that are safe in YAML without quotes
 
@@ -75,11 +77,11 @@ _HEADER = """\
 #   export PD_PORT=12379 TIKV_PORT=30160 TIKV_STATUS_PORT=30180
 #   docker compose -p second -f subjects/tikv/docker-compose.yaml up -d
 #
-# Memory. PD_MEMORY and TIKV_MEMORY set the limit per container ({total} in total by default). TiKV uses 45 %
-# of its limit for the block cache.
+# Memory. PD_MEMORY and TIKV_MEMORY set the limit per container ({total} in total by default). If you lower
+# TIKV_MEMORY, lower the cache and buffer sizes in the settings in proportion.
 #
-# Settings are at the end of the file. Without them, each TiKV requires 123,880 open files, reserves 1 % of the disk,
-# and (in 8.5.5) spends 20 s at shutdown trying to transfer its leaders.
+# Settings are at the end of the file. Without them, each TiKV can outgrow its memory limit, requires 123,880 open
+# files, reserves 1 % of the disk, and (in 8.5.5) spends 20 s at shutdown trying to transfer its leaders.
 #
 # Open files. TIKV_OPEN_FILES sets each TiKV's limit. It must be at least 1000 + 2 x rocksdb.max-open-files +
 # raftdb.max-open-files, and at most the hard limit of the Docker daemon.
@@ -88,8 +90,8 @@ _HEADER = """\
 # `start_interval`.) The checks use curl or wget, whichever the image has. They fall back to 127.0.0.1, because
 # BusyBox's wget tries only one address for localhost, which may be ::1.
 #
-# A PD is healthy once a leader has been elected. A TiKV is healthy once it responds and PD has listed it as Up,
-# about 10 s after it starts. Run `drillyard verify` to check the whole cluster.
+# A PD is healthy while it can reach a leader, even if another PD hangs. A TiKV is healthy once it responds and PD has
+# listed it as Up, about 10 s after it starts. Run `drillyard verify` to check the whole cluster.
 """
 
 
@@ -161,10 +163,17 @@ def default_variables(topology: Topology) -> dict[str, str]:
     return {**DEFAULTS, TIKV_OPEN_FILES: str(max(int(DEFAULTS[TIKV_OPEN_FILES]), open_files_needed(topology)))}
 
 
-def render(asked: Topology, extras: Sequence[ExtraService] = (), *, net_admin: bool = False) -> str:
+def render(
+    asked: Topology,
+    extras: Sequence[ExtraService] = (),
+    *,
+    net_admin: bool = False,
+    store_memory: int = DEFAULT_STORE_MEMORY,
+) -> str:
     """Return the Compose file for a topology. The ports in `asked` are the ports to publish on the host.
 
     With `net_admin`, tools such as `tc` and `iptables` may change the network inside the members' containers.
+    The stores' caches and buffers are sized for a memory limit of `store_memory` bytes, where 0 means no limit.
     """
     topology = container_topology(asked)
     ports = published_ports(asked)
@@ -184,7 +193,7 @@ def render(asked: Topology, extras: Sequence[ExtraService] = (), *, net_admin: b
     files = {
         _yaml_key(f"{member.name}-config"): render_config(config)
         for member in topology.members
-        if (config := container_settings(topology, member))
+        if (config := container_settings(topology, member, store_memory))
     }
     files |= {_config_name(extra, path): text for extra in extras for path, text in extra.files.items()}
     if files:

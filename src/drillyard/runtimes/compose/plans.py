@@ -18,6 +18,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from drillyard.errors import Misuse, PlanDiffers, PortTaken, StartRefused
+from drillyard.inputs.limits import BadInput
+from drillyard.inputs.quantities import parse_bytes
 from drillyard.model.topology import LOOPBACK, Member, Purpose, Role, Topology
 from drillyard.runtimes.compose import compose_file
 from drillyard.runtimes.containers import PORTS
@@ -72,6 +74,14 @@ class ComposePlan:
         }
         return {**compose_file.default_variables(self.asked), **self.variables, **ports}
 
+    @property
+    def store_memory(self) -> int:
+        """A store's memory limit in bytes, or 0 if it has none."""
+        try:
+            return parse_bytes(self.environment[compose_file.TIKV_MEMORY])
+        except BadInput:  # Compose decides whether the value is valid, and reports it if not
+            return compose_file.DEFAULT_STORE_MEMORY
+
     def service_of(self, member: str) -> str:
         return self.services.get(member, member)
 
@@ -91,7 +101,9 @@ class ComposePlan:
             replace(m, ports={purpose: port for (name, purpose), port in self.published.items() if name == m.name})
             for m in self.asked.members
         )
-        write_private(self.file, compose_file.render(replace(self.asked, members=members)))
+        write_private(
+            self.file, compose_file.render(replace(self.asked, members=members), store_memory=self.store_memory)
+        )
         lines = (f"{variable}={value}" for variable, value in sorted(self.environment.items()))
         write_private(self.directory / ".env", "\n".join(lines) + "\n")
 
@@ -281,5 +293,4 @@ def describe_memory_limits(plan: ComposePlan) -> str:
         count = len(plan.topology.of_role(role))
         if count:
             parts.append(f"{count} {role.title} with {plan.environment[compose_file.MEMORY_VARIABLES[role]]} each")
-    share = f"{compose_file.CACHE_SHARE:.0%}"
-    return f"memory limits: {', '.join(parts)} (TiKV uses {share} of its limit for the block cache)"
+    return f"memory limits: {', '.join(parts)}"

@@ -38,6 +38,7 @@ while IFS= read -r flag; do set -- "$@" "$flag"; done <"{CONFIG}/$POD.flags"
 echo $$ >{PID_FILE}
 exec "$0" "$@"
 """
+# PD's /health is etcd's, which needs only a quorum. /pd/api/v1/health would wait for every member that hangs.
 READINESS_ENDPOINTS = {Role.PD: ("/health", Purpose.CLIENT), Role.TIKV: ("/status", Purpose.STATUS)}
 
 
@@ -90,7 +91,7 @@ def build_objects(name: str, asked: Topology, settings: PodSettings, existing: s
         return {"apiVersion": api, "kind": kind, "metadata": {"name": own_name, **place, "labels": labels}, **parts}
 
     found = [] if existing else [build_object("v1", "Namespace", namespace)]
-    found.append(build_object("v1", "ConfigMap", "members", data=_config_map_files(topology)))
+    found.append(build_object("v1", "ConfigMap", "members", data=_config_map_files(topology, settings)))
     for role in Role:
         own = {**labels, COMPONENT: role.value}
         found += [
@@ -103,10 +104,10 @@ def build_objects(name: str, asked: Topology, settings: PodSettings, existing: s
     return found
 
 
-def _config_map_files(topology: Topology) -> dict[str, str]:
+def _config_map_files(topology: Topology, settings: PodSettings) -> dict[str, str]:
     files, pods = {}, pod_names(topology)
     for member in topology.members:
-        pod, config = pods[member.name], container_settings(topology, member)
+        pod, config = pods[member.name], container_settings(topology, member, settings.memory[Role.TIKV])
         flags = topology.flags_of(member, ServerPaths(DATA, f"{CONFIG}/{pod}.toml" if config else ""))
         files[f"{pod}.flags"] = "".join(f"{flag}\n" for flag in flags)
         files |= {f"{pod}.toml": render_config(config)} if config else {}

@@ -17,6 +17,7 @@ from drillyard.inputs.topology_file import parse_topology
 from drillyard.model.topology import Config, Member, Profile, Purpose, Role, ServerPaths, Topology, flatten
 from drillyard.runtimes.compose import compose_file
 from drillyard.runtimes.compose.preflight import MIN_COMPOSE_VERSION
+from drillyard.runtimes.store_settings import memory_settings
 
 SUBJECT = Path(__file__).parents[4] / "subjects" / "tikv"
 PD_FLAGS = [
@@ -157,7 +158,7 @@ def test_file_states_compose_version_and_avoids_newer_features() -> None:
 
 
 @pytest.mark.parametrize(
-    ("role", "url"), [(Role.PD, "localhost:2379/pd/api/v1/health"), (Role.TIKV, "localhost:20180/status")]
+    ("role", "url"), [(Role.PD, "localhost:2379/pd/api/v1/ping"), (Role.TIKV, "localhost:20180/status")]
 )
 def test_health_check_uses_curl_or_wget(role: Role, url: str) -> None:
     numeric = url.replace("localhost", "127.0.0.1")
@@ -235,6 +236,7 @@ STORE: Config = {
     "raftdb.max-open-files": 256,
     "storage.reserve-space": "0MB",
     "server.graceful-shutdown-timeout": "0s",
+    **memory_settings(1536 << 20),
 }
 ONE_REPLICA: Config = {"replication.max-replicas": 1}
 CONFIGS: list[tuple[str, Topology, dict[str, Config]]] = [

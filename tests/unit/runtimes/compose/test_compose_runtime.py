@@ -225,9 +225,7 @@ def test_start_creates_all_containers_but_starts_only_pd(
         "tikv0",
         "tikv1",
     ]
-    assert told == [
-        "memory limits: 2 PD with 512m each, 2 TiKV with 1536m each (TiKV uses 45% of its limit for the block cache)"
-    ]
+    assert told == ["memory limits: 2 PD with 512m each, 2 TiKV with 1536m each"]
     remembered = compose_plans.load(plan.directory)
     assert remembered is not None
     assert remembered.environment["TIKV_OPEN_FILES"] == "4096", "the limit is the same for real and emulated stores"

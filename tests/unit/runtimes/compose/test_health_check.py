@@ -13,7 +13,7 @@ from drillyard.model.topology import Role
 from drillyard.runtimes.compose.compose_file import STORE_UP_MARKER, health_check, store_health_check
 
 CURL, LOCALHOST, NUMERIC = "curl", "wget localhost", "wget 127.0.0.1"
-PATHS = {Role.PD: ":2379/pd/api/v1/health", Role.TIKV: ":20180/status"}
+PATHS = {Role.PD: ":2379/pd/api/v1/ping", Role.TIKV: ":20180/status"}
 
 
 class Image:
