@@ -103,7 +103,7 @@ def test_programs_run_without_the_mcp_extra(tmp_path: Path, monkeypatch: pytest.
         monkeypatch.setitem(sys.modules, module, None)
     run = ProgramRun(tmp_path, "sh", "-c", 'echo "${DRILLYARD_MCP_URL-none}"')
     assert asyncio.run(run.operate()) == "none\n"
-    with pytest.raises(Misuse, match=r"pip install '\.\[mcp\]'"):
+    with pytest.raises(Misuse, match=r"pip install .*'mcp>="):
         ProgramRun(tmp_path, "cat", "{mcp_config}")
 
 

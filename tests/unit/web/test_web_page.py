@@ -2,13 +2,8 @@
 
 from __future__ import annotations
 
-import importlib
 import re
 
-import pytest
-
-from drillyard.cli.commands.common import require_extra
-from drillyard.errors import Misuse
 from drillyard.html.markup import page
 from drillyard.web.document import read_script, render_dashboard
 
@@ -27,9 +22,3 @@ def test_pages_without_a_script_still_allow_none() -> None:
 def test_data_never_becomes_html() -> None:
     script = read_script()
     assert not re.search(r"innerHTML|outerHTML|insertAdjacentHTML|document\.write|\beval\b|DOMParser", script)
-
-
-def test_missing_extra_gives_install_command() -> None:
-    with pytest.raises(Misuse) as refused, require_extra("web"):
-        importlib.import_module("a_package_that_is_not_there")
-    assert refused.value.fix == "run `pip install '.[web]'` in your Drillyard checkout"

@@ -15,7 +15,7 @@ from drillyard.operators.tools import SessionTools
 from drillyard.system.http_server import LOOPBACK
 from drillyard.system.waiting import run_shielded
 
-PACKAGES = ("mcp", "mcp_types", "uvicorn")
+PACKAGES = ("mcp", "mcp_types")
 
 
 def is_installed() -> bool:
@@ -28,10 +28,10 @@ def load() -> None:
     try:
         import_module("drillyard.operators.transports.mcp")
     except ImportError as error:
-        raise Misuse(
-            f"the MCP server's dependencies are not installed ({error})",
-            "run `pip install '.[mcp]'` in your Drillyard checkout",
-        ) from error
+        from drillyard.system.extras import advise_installing
+
+        problem = f"the MCP server's dependencies are not installed ({error})"
+        raise Misuse(problem, advise_installing("mcp")) from error
 
 
 @asynccontextmanager

@@ -4,7 +4,7 @@ Each action is a tool, annotated as read-only or destructive where that applies.
 for fetching alerts and submitting answers. If the policy requires consent for an action, the server asks the client's
 user. If the client does not support elicitation, the action is not run.
 
-Requires the `mcp` extra: run `pip install '.[mcp]'` in your Drillyard checkout.
+Requires the `mcp` extra.
 """
 
 from __future__ import annotations

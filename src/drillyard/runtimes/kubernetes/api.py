@@ -23,7 +23,9 @@ try:
 
     from drillyard.runtimes.kubernetes.transport import ContextTransport
 except ModuleNotFoundError as missing:
-    _FIX = "run `pip install '.[kubernetes]'` in your Drillyard checkout"
+    from drillyard.system.extras import advise_installing
+
+    _FIX = advise_installing("kubernetes")
     raise Misuse(f"the Kubernetes runtime needs the package {missing.name}", _FIX) from missing
 
 REQUEST_TIMEOUT_S = 30.0
