@@ -6,13 +6,16 @@ the invalid field and suggest the closest match for an unknown key. The caller r
 
 from __future__ import annotations
 
-import difflib
+from collections.abc import Iterator
+from itertools import islice
 from typing import Any, Literal
 
 from pydantic import BaseModel, ConfigDict, Field, StrictInt, ValidationError
 
-from drillyard.inputs.documents import parse_toml
+from drillyard.inputs.documents import KeyPath, format_path, parse_toml
 from drillyard.inputs.limits import MAX_PROBLEMS, MAX_SETTINGS, MAX_TABLES, BadInput, short_repr
+from drillyard.inputs.records import closest_names, suggest
+from drillyard.inputs.toml_lines import TomlLines
 from drillyard.model.topology import Member, Profile, Purpose, Role, Topology, TopologyError, TopologyProblem, flatten
 
 
@@ -49,6 +52,15 @@ class _TopologyFile(_Table):
     tikv_config: dict[str, Any] = {}
 
 
+def _keys_of(table: type[_Table]) -> list[str]:
+    return [_to_kebab_case(name) for name in table.model_fields]
+
+
+_MEMBER_TABLES: dict[str, type[_Table]] = {"pd": _PdTable, "tikv": _TikvTable}
+_TOP_LEVEL_KEYS = frozenset(_keys_of(_TopologyFile))
+_MEMBER_KEYS = frozenset(key for table in _MEMBER_TABLES.values() for key in _keys_of(table))
+
+
 def parse_topology(text: str, source: str = "topology file", usual: Profile = Profile.LAPTOP) -> Topology:
     """Parse TOML text into a topology, or raise TopologyError with the problems found.
 
@@ -58,6 +70,9 @@ def parse_topology(text: str, source: str = "topology file", usual: Profile = Pr
         raw = parse_toml(text, "the file")
     except BadInput as error:
         raise TopologyError([TopologyProblem(source, error.problem, error.fix or "fix that line")]) from error
+    if misplaced := list(islice(_find_misplaced_keys(raw), MAX_PROBLEMS)):
+        lines = TomlLines(text)
+        raise TopologyError([_describe_misplaced_key(path, lines.line_of(path)) for path in misplaced])
     try:
         file = _TopologyFile.model_validate(raw)
     except ValidationError as error:
@@ -66,6 +81,51 @@ def parse_topology(text: str, source: str = "topology file", usual: Profile = Pr
     Topology.of(file.pd if isinstance(file.pd, int) else 1, file.tikv if isinstance(file.tikv, int) else 1)
     members = [*_build_members(file, Role.PD), *_build_members(file, Role.TIKV)]
     return Topology(tuple(members), usual if file.profile is None else Profile(file.profile))
+
+
+def _find_misplaced_keys(value: object, path: KeyPath = ()) -> Iterator[KeyPath]:
+    """Yield the path of each topology key that is in the wrong table.
+
+    In TOML, a key belongs to the last table header above it. Server settings are passed on unchecked, so a `tikv = 5`
+    at the end of a file would otherwise become a setting, and the cluster would get the default number of stores.
+    """
+    if isinstance(value, list):
+        for index, item in enumerate(value):
+            yield from _find_misplaced_keys(item, (*path, index))
+    elif isinstance(value, dict):
+        for key, item in value.items():
+            if _is_misplaced(key, item, path):
+                yield (*path, key)
+            else:
+                yield from _find_misplaced_keys(item, (*path, key))
+
+
+def _is_misplaced(key: str, value: object, table: KeyPath) -> bool:
+    if key not in _TOP_LEVEL_KEYS | _MEMBER_KEYS:
+        return False
+    match table:
+        case ():
+            return key not in _TOP_LEVEL_KEYS
+        case ("pd" | "tikv", int()):
+            return key not in _MEMBER_KEYS
+        case ("pd-config" | "tikv-config", *_) | ("pd" | "tikv", int(), "config", *_):
+            if str(table[-1]).rpartition(".")[2] == "labels" and isinstance(value, str):
+                # Labels have free names, and `host` is a usual one.
+                return key == "profile" and value in [profile.value for profile in Profile]
+            return not (key == "pd" and isinstance(value, dict))  # TiKV's own configuration has a [pd] table
+    return False  # the table itself is invalid, which validation reports
+
+
+def _describe_misplaced_key(path: KeyPath, line: int) -> TopologyProblem:
+    key, places = path[-1], []
+    if key in _TOP_LEVEL_KEYS:
+        places.append("above the file's first [table] line")
+    if headers := [f"[[{role}]]" for role, table in _MEMBER_TABLES.items() if key in _keys_of(table)]:
+        places.append(f"directly below a member's {' or '.join(headers)} line")
+    table = f"in the table {format_path(path[:-1])}" if path[:-1] else "outside any table"
+    return TopologyProblem(
+        format_path(path), f"misplaced key: line {line} is {table}", f"move `{key}` {', or '.join(places)}"
+    )
 
 
 def _build_members(file: _TopologyFile, role: Role) -> list[Member]:
@@ -106,15 +166,12 @@ def _relevant_errors(error: ValidationError) -> list[dict[str, Any]]:
 def _to_problem(error: dict[str, Any]) -> TopologyProblem:
     # Drop the union branch names that pydantic adds to the path. They do not appear in the user's file.
     path = [part for part in error["loc"] if not (isinstance(part, str) and ("[" in part or part in ("int", "str")))]
-    where = "".join(f"[{part}]" if isinstance(part, int) else f".{part}" for part in path).lstrip(".")
+    where = format_path(tuple(path))
     if error["type"] == "extra_forbidden":
-        tables: dict[str, type[_Table]] = {"pd": _PdTable, "tikv": _TikvTable}
-        table = tables.get(str(path[0]), _TopologyFile) if len(path) > 1 else _TopologyFile
-        known = [_to_kebab_case(name) for name in table.model_fields]
-        near = difflib.get_close_matches(str(path[-1]), known, 1)
-        return TopologyProblem(
-            where, "unknown key", f"did you mean {near[0]}?" if near else f"valid keys: {', '.join(known)}"
-        )
+        table = _MEMBER_TABLES.get(str(path[0]), _TopologyFile) if len(path) > 1 else _TopologyFile
+        key, known = str(path[-1]), _keys_of(table)
+        fix = suggest(key, known) if closest_names(key, known) else f"valid keys: {', '.join(known)}"
+        return TopologyProblem(where, "unknown key", fix)
     return TopologyProblem(where, f"{short_repr(error['input'])} is not valid here", _suggest_fix(error))
 
 

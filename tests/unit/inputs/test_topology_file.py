@@ -84,6 +84,53 @@ def test_invalid_file_is_rejected(text: str, field: str, words: str) -> None:
     assert words in str(caught.value)
 
 
+TOP_LEVEL_LINES = ['profile = "upstream"', "pd = 5", "tikv = 5", 'tikv = [{ name = "a" }]', "pd-config.lease = 3"]
+TOP_LEVEL_LINES += ["tikv-config.storage.api-version = 2"]
+MEMBER_LINES = ["client-port = 4000", "peer-port = 4001", "status-port = 4002", 'flags = ["-x"]', "config.lease = 3"]
+SETTINGS_TABLES = ["[pd-config]", "[tikv-config]", "[pd-config.schedule]", "[tikv-config.rocksdb.defaultcf]"]
+SETTINGS_TABLES += ["[[pd-config.schedule.schedulers]]", "[[pd]]\n[pd.config]", "[[tikv]]\n[tikv.config.storage]"]
+LABEL_TABLES = ["[tikv-config.server.labels]", "[[tikv]]\n[tikv.config.server.labels]", "[pd-config.labels]"]
+
+
+@pytest.mark.parametrize(
+    ("tables", "lines"),
+    [
+        (SETTINGS_TABLES, [*TOP_LEVEL_LINES, *MEMBER_LINES, 'host = "127.0.0.2"', 'name = "a"']),
+        (LABEL_TABLES, [*TOP_LEVEL_LINES, *MEMBER_LINES]),
+        (["[[pd]]", "[[tikv]]"], TOP_LEVEL_LINES),
+        ([""], [*MEMBER_LINES, 'name = "a"']),
+    ],
+)
+def test_a_key_below_the_wrong_table_is_rejected(tables: list[str], lines: list[str]) -> None:
+    for table in tables:
+        for line in lines:
+            with pytest.raises(TopologyError, match=f"misplaced key: line {len(table.split(chr(10))) + 1} is"):
+                parse_topology(f"{table}\n{line}\n")
+
+
+def test_the_error_says_where_a_misplaced_key_belongs() -> None:
+    with pytest.raises(TopologyError) as caught:
+        parse_topology("[pd-config]\nreplication.max-replicas = 5\n\ntikv = 5\npeer-port = 4001\n")
+    count, port = caught.value.problems
+    assert (count.field, port.field) == ("pd-config.tikv", "pd-config.peer-port")
+    assert "line 4 is in the table pd-config; move `tikv` above the file's first [table] line" in str(caught.value)
+    assert "move `peer-port` directly below a member's [[pd]] line" in str(caught.value)
+
+
+@pytest.mark.parametrize(
+    ("text", "setting"),
+    [
+        ('[tikv-config.pd]\nretry-interval = "1s"', "pd.retry-interval"),
+        ('[[tikv]]\nconfig.pd.retry-interval = "1s"', "pd.retry-interval"),
+        ('[tikv-config.server.labels]\nhost = "h1"', "server.labels.host"),
+        ('[tikv-config]\n"server.labels" = { name = "a" }', "server.labels.name"),
+        ('[[tikv]]\nconfig.server.labels = { profile = "ssd" }', "server.labels.profile"),
+    ],
+)
+def test_settings_that_share_a_name_with_a_topology_key_are_accepted(text: str, setting: str) -> None:
+    assert setting in parse_topology(text).members[-1].config
+
+
 def test_settings_reach_the_server_as_they_were_written() -> None:
     text = '[[pd-config.schedule.schedulers]]\ntype = "label"\nargs = ["a"]\n[pd-config."a b"]\n"c=d" = 1'
     assert tomllib.loads(render_config(parse_topology(text).members[0].config)) == tomllib.loads(text)["pd-config"]
