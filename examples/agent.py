@@ -1,7 +1,7 @@
 """Example operator: a language model behind any OpenAI-compatible API. Uses only the standard library.
 
 export OPENAI_BASE_URL=http://127.0.0.1:8000/v1 OPENAI_API_KEY=...
-./yard drill run store-lost --operator "exec:python3 examples/agent.py MODEL"
+drillyard drill run store-lost --operator "exec:python3 PATH_OF_THIS_FILE MODEL"
 """
 
 import email.utils

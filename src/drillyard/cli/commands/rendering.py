@@ -1,4 +1,4 @@
-"""`drillyard render`: generate files for Compose, Kubernetes, TiDB Operator, tiup, Prometheus, Grafana and Harbor."""
+"""`drillyard render`: generate files for Compose, Kubernetes, Prometheus and other tools, and example agents."""
 
 from __future__ import annotations
 
@@ -173,6 +173,20 @@ def render_grafana(output: str, prometheus: str, interval: int) -> int:
         )
 
     return run_with_recovery(command, execute)
+
+
+@render.command("agent", examples=["render agent > agent.py", "render agent llm > agent.py"])
+@click.argument("example", metavar="[on-call|llm]", default="on-call")
+def render_agent(example: str) -> int:
+    """Print an example agent, as a Python script to run or edit.
+
+    on-call, the default, starts any member that has exited. llm lets a language model behind an OpenAI-compatible API
+    handle the incident. Both use only the standard library. To grade one, pass --operator 'exec:python3 agent.py' to
+    `drill run`; llm also needs a model's name after the file's.
+    """
+    from drillyard.operators.examples import read_example_agent
+
+    return _print_rendered(lambda: read_example_agent(example))
 
 
 @render.command("harbor", examples=["render harbor --suite oncall --trials 3"])
