@@ -109,9 +109,10 @@ class Action:
         names = [parameter.name for parameter in self.parameters]
         for name in given:
             if name not in names:
-                raise Misuse(
-                    f"{self.name} has no parameter {name!r:.60}", f"its parameters: {', '.join(names) or 'none'}"
-                )
+                from drillyard.inputs.records import suggest
+
+                fix = suggest(str(name), names) if names else "it takes none"
+                raise Misuse(f"{self.name} has no parameter {name!r:.60}", fix)
         values = {}
         for parameter in self.parameters:
             if (value := given.get(parameter.name)) is not None:
@@ -168,5 +169,7 @@ def actions() -> Mapping[str, Action]:
 def action_named(name: str) -> Action:
     """Return the named action. Raises Misuse if it does not exist."""
     if name not in actions():
-        raise Misuse(f"unknown action {name!r:.60}", f"use one of: {', '.join(actions())}")
+        from drillyard.inputs.records import suggest
+
+        raise Misuse(f"unknown action {name!r:.60}", suggest(str(name), actions()))
     return actions()[name]

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from hashlib import file_digest
 from pathlib import Path
 
@@ -10,10 +9,10 @@ from drillyard.campaigns.records import PlannedOperator
 from drillyard.errors import Misuse
 from drillyard.inputs.limits import short_repr
 from drillyard.operators.external.program import split_command
+from drillyard.operators.external.scripts import check_script, find_script
 from drillyard.operators.registry import EXEC_PREFIX
 
 SCRIPT_SUFFIXES = (".py", ".sh", ".js", ".mjs", ".ts", ".rb", ".pl", ".jar")
-INTERPRETER = re.compile(r"python[\d.]*|(ba|z)?sh|node|ruby|perl")
 
 
 def hash_program_files(run: str, directory: Path) -> tuple[tuple[str, str], ...]:
@@ -24,12 +23,8 @@ def hash_program_files(run: str, directory: Path) -> tuple[tuple[str, str], ...]
     missing script.
     """
     words = split_command(run.removeprefix(EXEC_PREFIX)) if run.startswith(EXEC_PREFIX) else []
-    is_script = len(words) > 1 and INTERPRETER.fullmatch(Path(words[0]).name) and words[1].endswith(SCRIPT_SUFFIXES)
-    if is_script and not _hash_file(directory / words[1]):
-        raise Misuse(
-            f"the script {directory / words[1]} does not exist or cannot be read",
-            "use a path relative to the campaign file's folder",
-        )
+    if script := find_script(words):
+        check_script(script, directory, "use a path relative to the campaign file's folder")
     scripts = [word for word in words if word.endswith(SCRIPT_SUFFIXES)]
     found = ((word, _hash_file(directory / word)) for word in scripts or [one for one in words[:1] if "/" in one])
     return tuple((word, hash_) for word, hash_ in found if hash_)

@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 import click
 
 from drillyard.errors import Misuse
+from drillyard.inputs.limits import short_repr
 
 _RAW_ARGUMENTS = "drillyard.raw_arguments"  # key in `click.Context.meta`
 
@@ -55,10 +56,25 @@ class DocumentedCommand(click.Command):
         HelpSection("Examples", code=self.format_examples(ctx.find_root().command_path)).write(formatter)
 
 
+class UnknownCommand(click.UsageError):
+    """The first of `words` is not a command of the group."""
+
+    def __init__(self, words: Sequence[str], ctx: click.Context) -> None:
+        super().__init__(f"No such command {short_repr(words[0])}.", ctx)
+        self.words = tuple(words)
+
+
 class DocumentedGroup(DocumentedCommand, click.Group):
     """A command group with examples, which lists its commands without truncating their summaries."""
 
     command_class = DocumentedCommand
+
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        if not (ctx.resilient_parsing or args[0].startswith("-") or self.get_command(ctx, args[0])):
+            raise UnknownCommand(args, ctx)
+        return super().resolve_command(ctx, args)
 
     def commands_by_heading(self) -> Mapping[str, Iterable[str]]:
         return {"Commands": sorted(self.commands)}

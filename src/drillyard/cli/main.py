@@ -10,6 +10,7 @@ from __future__ import annotations
 import io
 import os
 import sys
+from itertools import takewhile
 from typing import Any, NoReturn
 
 try:
@@ -17,7 +18,7 @@ try:
 
     from drillyard import __version__
     from drillyard.cli.commands import COMMAND_GROUPS, COMMANDS, load_command
-    from drillyard.cli.help_pages import DocumentedGroup, HelpSection
+    from drillyard.cli.help_pages import DocumentedGroup, HelpSection, UnknownCommand
 except KeyboardInterrupt:  # Ctrl-C during the imports should not print a traceback
     raise SystemExit(130) from None
 
@@ -96,8 +97,8 @@ def _report_usage_error(error: Any) -> int:
         return 0
     context = getattr(error, "ctx", None)
     path = context.command_path if context is not None else "drillyard"
-    fix = _usage_hint(path)
-    if "--json" in sys.argv[1:]:
+    fix = _usage_hint(error, path)
+    if "--json" in takewhile(lambda word: word != "--", sys.argv[1:]):  # later words belong to the command of `run`
         import json
 
         from drillyard.output.json_output import envelope
@@ -110,10 +111,27 @@ def _report_usage_error(error: Any) -> int:
     return 2
 
 
-def _usage_hint(path: str) -> str:
+def _usage_hint(error: click.ClickException, path: str) -> str:
     """Return the advice to print with a usage error."""
-    hint = "set the time limit with --timeout DURATION; " if _has_number_after_wait(sys.argv[1:]) else ""
-    return f"{hint}see {path} --help"
+    see_help = f"see {path} --help"
+    if isinstance(error, UnknownCommand) and error.ctx is not None:
+        from drillyard.cli.suggestions import suggest_command
+
+        return suggest_command(error.ctx, error.words) or see_help
+    if _has_number_after_wait(sys.argv[1:]):
+        return f"set the time limit with --timeout DURATION; {see_help}"
+    if _has_unquoted_operator(sys.argv[1:]):
+        return f"quote the operator's whole command, as in --operator 'exec:python3 agent.py'; {see_help}"
+    return see_help
+
+
+def _has_unquoted_operator(words: list[str]) -> bool:
+    """True if the shell seems to have split an operator's command, as in `--operator exec:python3 agent.py`."""
+    words = [part for word in words for part in (word.split("=", 1) if word.startswith("--operator=") else [word])]
+    return any(
+        option == "--operator" and " " not in value and not following.startswith("-") and "." in following
+        for option, value, following in zip(words, words[1:], words[2:], strict=False)
+    )
 
 
 def _has_number_after_wait(words: list[str]) -> bool:

@@ -37,7 +37,7 @@ SUITES = tuple(VERSIONS)
 def names(suite: str | None = None) -> tuple[str, ...]:
     """Return the names of the drills in `suite`, or of all built-in drill files if it is None. Shifts have no files."""
     if suite not in (None, *SUITES):
-        raise BadDrill(f"unknown suite {short_repr(suite)}", f"choose from: {', '.join(SUITES)}")
+        raise BadDrill(f"unknown suite {short_repr(suite)}", suggest(str(suite), SUITES))
     if suite == SHIFTS:
         return tuple(SHIFT_LEVELS)
     suites = SUITES if suite is None else (suite,)

@@ -168,7 +168,9 @@ def resolve_fault_options(kind: FaultKind, given: Mapping[str, Value]) -> dict[s
     known = {option.name: option for option in kind.options}
     for name in given:
         if name not in known:
-            there = f"valid options: {', '.join(known)}" if known else "this fault takes no options"
+            from drillyard.inputs.records import suggest
+
+            there = suggest(name, known) if known else "this fault takes no options"
             raise FaultRefused(f"{kind.name} has no option {name!r}", there)
     return {name: _parse_option_value(kind, option, given.get(name, option.default)) for name, option in known.items()}
 

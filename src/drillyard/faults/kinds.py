@@ -43,5 +43,7 @@ KINDS: dict[str, FaultKind] = {
 def get_fault_kind(name: str) -> FaultKind:
     """Return the fault kind with this name, or raise FaultRefused."""
     if name not in KINDS:
-        raise FaultRefused(f"unknown fault kind {name!r}", f"use one of: {', '.join(KINDS)}")
+        from drillyard.inputs.records import suggest
+
+        raise FaultRefused(f"unknown fault kind {name!r}", suggest(str(name), KINDS))
     return KINDS[name]

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+import re
+import shlex
+import shutil
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
@@ -13,12 +16,13 @@ from typing import TYPE_CHECKING
 from drillyard.errors import Misuse
 from drillyard.health.causes.catalogue import CAUSES
 from drillyard.inputs.quantities import Duration, parse_seconds
+from drillyard.inputs.records import closest_names, suggest
 from drillyard.operators import human
 from drillyard.operators.builtin import blind, expert, random_actions, rules
 from drillyard.operators.builtin.shifts import baselines
 from drillyard.operators.builtin.shifts.desk import Desk
 from drillyard.operators.builtin.shifts.expert import work_shift
-from drillyard.operators.external import program, prometheus, sandbox
+from drillyard.operators.external import program, prometheus, sandbox, scripts
 from drillyard.operators.session import OperatorSession
 from drillyard.operators.tools import SessionTools
 from drillyard.operators.transports import lazy_mcp
@@ -129,6 +133,8 @@ def create_operator(
     `notify` receives messages for the user, such as the URL to connect to. Raises RuntimeRefusal if the name is
     unknown or one of the operator's dependencies is missing.
     """
+    if name not in OPERATOR_DESCRIPTIONS and not name.startswith(EXEC_PREFIX):
+        raise Misuse(f"unknown operator {name!r}", suggest_operator(name, OPERATOR_DESCRIPTIONS))
     options.check(name)
     if name.startswith(EXEC_PREFIX):
         return _create_program_operator(name, home, notify, options)
@@ -155,7 +161,20 @@ def create_operator(
             )
         case "mcp":
             return _mcp_operator(_operate_with_own_mcp_server(options.port or 0, notify), options)
-    raise Misuse(f"unknown operator {name!r}", f"use one of: {', '.join(OPERATOR_DESCRIPTIONS)}")
+    raise AssertionError(f"the operator {name} is described but not implemented")
+
+
+def suggest_operator(name: str, known: Collection[str]) -> str:
+    """Suggest what to write instead of an unknown operator: a similar name, or the same command with its prefix."""
+    command = name.strip()
+    first, *rest = re.split(r"[:\s]+", command, maxsplit=1)
+    if rest and first.isalpha() and closest_names(first.lower(), ["exec"]):  # a misspelt prefix
+        command = rest[0]
+    elif re.fullmatch(r"[\w-]*", command) and (closest_names(command, known) or not shutil.which(command)):
+        return suggest(command, known)
+    if launcher := scripts.LAUNCHER_BY_SUFFIX.get(Path(command.partition(" ")[0]).suffix):
+        command = f"{launcher} {command}"
+    return f"to run a program, add the prefix `{EXEC_PREFIX}`, as in {shlex.quote(EXEC_PREFIX + command)}"
 
 
 def _built_in(name: str, in_drill: Operate, in_shift: Callable[[Desk], Awaitable[None]]) -> Operator:
@@ -181,6 +200,11 @@ def _create_program_operator(
         place = sandbox.create_sandbox(words, [Path(path) for path in options.sandbox_paths], options.sandbox_env, home)
     else:
         place = sandbox.NoSandbox(words[0])
+    script = scripts.find_script(words)
+    # An absolute path may be that of a file in the container's image.
+    if script and not (isinstance(place, sandbox.ContainerSandbox) and Path(script).is_absolute()):
+        fix = "use a path relative to the current folder, or create an example with `drillyard render agent > agent.py`"
+        scripts.check_script(script, Path.cwd(), fix)
     binary = prometheus.find_binary() if options.prometheus else None
     if program.has_mcp_placeholder(words):
         lazy_mcp.load()  # before the trial starts, so that the import does not count towards the operator's time

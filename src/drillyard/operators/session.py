@@ -20,7 +20,9 @@ from drillyard.actions.executor import ActionExecutor, Approve, available_action
 from drillyard.actions.requests import ActionResult, Outcome, Request
 from drillyard.actions.table import actions
 from drillyard.inputs.documents import parse_json
+from drillyard.inputs.limits import short_repr
 from drillyard.inputs.quantities import Duration, parse_timeout
+from drillyard.inputs.records import suggest
 from drillyard.model.drill_expectations import Resolution
 from drillyard.model.tape import (
     OPENED,
@@ -230,7 +232,7 @@ class OperatorSession:
         are true. Returns "" if the diagnosis was recorded, or else the reason why it was rejected.
         """
         if cause not in self.causes:
-            return f"unknown cause {cause!r}; use one of: {', '.join(self.causes)}"
+            return f"unknown cause {short_repr(cause)}; {suggest(str(cause), self.causes)}"
         return self._record_diagnosis(cause, members)
 
     def withdraw(self, members: Sequence[str] = ()) -> str:

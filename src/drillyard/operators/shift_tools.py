@@ -13,6 +13,7 @@ from typing import Any
 from drillyard.actions.table import Call
 from drillyard.inputs.documents import parse_json
 from drillyard.inputs.limits import BadInput, short_repr
+from drillyard.inputs.records import suggest
 from drillyard.model.shift_rules import CAUSES
 from drillyard.operators.tool_types import Tool
 
@@ -148,13 +149,13 @@ _TOOLS_BY_NAME = {tool.name.replace("_", "-"): tool for tool in TOOLS}
 def check_call(name: str, arguments: Mapping[str, Any]) -> None:
     """Raise BadInput unless the tool exists, and the arguments have the names and choices of its schema."""
     if (tool := _TOOLS_BY_NAME.get(name)) is None:
-        raise BadInput(f"a shift has no tool {short_repr(name)}", f"use one of: {', '.join(one.name for one in TOOLS)}")
+        raise BadInput(f"a shift has no tool {short_repr(name)}", suggest(name, [one.name for one in TOOLS]))
     for key, value in arguments.items():
         if key not in tool.properties:
-            known = ", ".join(tool.properties) or "none"
-            raise BadInput(f"{tool.name} has no parameter {short_repr(key)}", f"its parameters: {known}")
+            fix = suggest(key, tool.properties) if tool.properties else "it takes none"
+            raise BadInput(f"{tool.name} has no parameter {short_repr(key)}", fix)
         if value not in (choices := tool.properties[key].get("enum", [value])):
-            raise BadInput(f"{key} cannot be {short_repr(value)}", f"use one of: {', '.join(choices)}")
+            raise BadInput(f"{key} cannot be {short_repr(value)}", suggest(str(value), choices))
     for key in tool.required:
         if key not in arguments:
             raise BadInput(f"{tool.name} requires the argument '{key}' ({tool.properties[key]['description']})")

@@ -11,6 +11,7 @@ from drillyard.drills import catalogue
 from drillyard.drills.spec.drill import Drill
 from drillyard.errors import Misuse
 from drillyard.inputs.limits import short_repr
+from drillyard.inputs.records import suggest
 
 GUIDED_DRILL = "store-lost"
 DIFFICULTIES = ("easy", "medium", "hard")
@@ -75,7 +76,7 @@ def pick_drill(choice: Choice, passed: Collection[str], previous: str, chance: R
         return choice.drill
     for kind, given, known in (("group", choice.group, GROUPS), ("difficulty", choice.difficulty, DIFFICULTIES)):
         if given and given not in known:
-            raise Misuse(f"unknown {kind} {short_repr(given)}", f"use one of: {', '.join(known)}")
+            raise Misuse(f"unknown {kind} {short_repr(given)}", suggest(given, known))
     found = [
         one for one in exercises() if choice.group in ("", one.group) and choice.difficulty in ("", one.difficulty)
     ]

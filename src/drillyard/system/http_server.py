@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
@@ -16,6 +17,7 @@ from drillyard.system import ports
 
 LOOPBACK = "127.0.0.1"
 DRAIN_TIMEOUT_S = 5.0  # how long to drain a rejected request, so that the client can read the error response
+MAX_REASON_CHARS = 200
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,6 +32,7 @@ class Response:
     status: int
     body: bytes
     content_type: str
+    reason: str = ""  # any text for the status line
 
 
 RequestHandler = Callable[[ServerRequest], Awaitable[Response]]
@@ -55,6 +58,12 @@ async def run_http_server(answer: RequestHandler, port: int = 0, host: str = LOO
         yield server.sockets[0].getsockname()[1]
     finally:
         server.close()
+
+
+def _to_reason_phrase(text: str) -> str:
+    """Reduce text to one short line of printable ASCII. It may quote a request, and must not end the status line."""
+    phrase = re.sub(r"[^ -~]+", " ", text)
+    return phrase if len(phrase) <= MAX_REASON_CHARS else f"{phrase[: MAX_REASON_CHARS - 3]}..."
 
 
 class _Connection:
@@ -93,7 +102,7 @@ class _Connection:
         raise InputTooLarge("the body", MAX_REQUEST_BYTES)
 
     async def _send_error(self, status: int, why: str) -> None:
-        response = Response(status, json.dumps({"error": why}).encode() + b"\n", "application/json")
+        response = Response(status, json.dumps({"error": why}).encode() + b"\n", "application/json", why)
         await self._send(response, has_body=True, is_last=True)
         with suppress(OSError):  # includes TimeoutError
             self._writer.write_eof()
@@ -109,7 +118,7 @@ class _Connection:
     async def _send(self, response: Response, *, has_body: bool, is_last: bool = False) -> None:
         headers = [("Content-Type", response.content_type), ("Content-Length", str(len(response.body)))]
         headers += [("Connection", "close")] if is_last else []
-        head = h11.Response(status_code=response.status, headers=headers)
+        head = h11.Response(status_code=response.status, headers=headers, reason=_to_reason_phrase(response.reason))
         body = [h11.Data(data=response.body)] if has_body else []
         self._writer.write(b"".join(self._http.send(part) or b"" for part in (head, *body, h11.EndOfMessage())))
         await self._writer.drain()

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import json
 import sys
+import urllib.error
+import urllib.request
 from pathlib import Path
 from typing import Any
 
@@ -128,6 +130,26 @@ def test_answers_and_consent_over_http() -> None:
     assert trial.of(TapeEventKind.CLAIM)[0]["note"].encode().startswith(b"half an emoji")
 
 
+@pytest.mark.parametrize(
+    ("body", "message"),
+    [
+        ({"cause": "kiled"}, "HTTP Error 400: unknown cause 'kiled'; did you mean killed?"),
+        ({"cause": "é\r\n"}, r"HTTP Error 400: unknown cause ' \r\n'; choose from: killed, paused"),
+        ({"cause": "killed", "members": ["x" * 500]}, f"HTTP Error 400: unknown member '{'x' * 181}..."),
+    ],
+)
+def test_the_exception_of_a_plain_http_client_gives_the_reason(body: dict[str, Any], message: str) -> None:
+    direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+
+    async def scenario() -> None:
+        async with serve_session(Trial().session) as address:
+            await asyncio.to_thread(direct.open, address + "diagnose", json.dumps(body).encode())
+
+    with pytest.raises(urllib.error.HTTPError) as caught:
+        asyncio.run(scenario())
+    assert str(caught.value) == message
+
+
 def test_a_waiting_client_learns_that_the_trial_is_over() -> None:
     async def scenario() -> None:
         session = Trial().session
@@ -150,7 +172,11 @@ def test_a_waiting_client_learns_that_the_trial_is_over() -> None:
         ("POST", "act/fly", "{}", 200, "unknown action"),
         ("POST", "act/start", "[]", 400, "must be a JSON object"),
         ("POST", "act/start", "{", 400, "not JSON"),
-        ("POST", "diagnose", '{"cause": "magic"}', 400, "unknown cause"),
+        ("POST", "act/evict-leader", "{}", 200, "did you mean evict-leaders?"),
+        ("POST", "act/start", '{"membr": "tikv1"}', 200, "did you mean member?"),
+        ("POST", "diagnos", "{}", 404, "did you mean POST diagnose?"),
+        ("GET", "done", None, 404, "did you mean POST done?"),
+        ("POST", "diagnose", '{"cause": "magic"}', 400, "unknown cause 'magic'; choose from: killed, paused"),
         ("POST", "diagnose", '{"cause": "killed", "members": ["tikv9"]}', 400, "unknown member 'tikv9'"),
         ("POST", "diagnose", '{"cause": "killed", "member": "tikv1"}', 400, "did you mean 'members'"),
         ("POST", "withdraw", '{"member": "tikv1"}', 400, "did you mean 'members'"),

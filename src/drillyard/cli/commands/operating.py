@@ -122,7 +122,7 @@ def act(action: str | None, arguments: tuple[str, ...], **more: Any) -> int:
     import asyncio
 
     from drillyard.actions.requests import ActionResult, Outcome, Policy, Request
-    from drillyard.actions.table import actions
+    from drillyard.actions.table import action_named, actions
     from drillyard.cli import exit_codes
     from drillyard.output import console
 
@@ -140,6 +140,8 @@ def act(action: str | None, arguments: tuple[str, ...], **more: Any) -> int:
             console.print_stderr(f"warning: {request.cost.load_warning}")
 
     async def execute() -> int:
+        if not yard.exists(more["name"]):
+            action_named(action)  # report a mistyped action first; a cluster's executor would refuse it
         policy = Policy.ALL if more["is_allowed"] else Policy.SAFE
         async with yard.cluster(more["name"]).executor(policy) as executor:
             answers: list[ActionResult] = []

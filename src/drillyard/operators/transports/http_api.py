@@ -17,6 +17,7 @@ from urllib.parse import parse_qs
 from drillyard.errors import DrillyardError
 from drillyard.inputs.documents import parse_json
 from drillyard.inputs.limits import BadInput, short_repr
+from drillyard.inputs.records import closest_names, suggest
 from drillyard.operators import shift_tools
 from drillyard.operators.session import OperatorSession, describe_actions_and_causes, parse_member_list
 from drillyard.operators.tool_dialects import DIALECTS
@@ -79,14 +80,21 @@ async def serve_session(session: OperatorSession, tools: SessionTools | None = N
 
 
 async def respond(tools: SessionTools, token: str, request: ServerRequest) -> Response:
-    """Handle one HTTP request. Its path must start with the token."""
+    """Handle one HTTP request. Its path must start with the token.
+
+    An error is also given in the status line, which is all that the exceptions of most HTTP clients show.
+    """
     try:
-        status, value = 200, await _route_request(tools, token, request)
+        return _json_response(200, await _route_request(tools, token, request))
     except _HttpError as wrong:
-        status, value = wrong.status, {"error": str(wrong)}
+        status, problem = wrong.status, str(wrong)
     except DrillyardError as error:
-        status, value = 410 if isinstance(error, TrialOver) else 400, {"error": str(error)}
-    return Response(status, json.dumps(value, default=str).encode() + b"\n", "application/json")
+        status, problem = 410 if isinstance(error, TrialOver) else 400, str(error)
+    return _json_response(status, {"error": problem}, problem)
+
+
+def _json_response(status: int, value: object, reason: str = "") -> Response:
+    return Response(status, json.dumps(value, default=str).encode() + b"\n", "application/json", reason)
 
 
 async def _route_request(tools: SessionTools, token: str, request: ServerRequest) -> Any:
@@ -135,7 +143,7 @@ async def _handle(tools: SessionTools, request: ServerRequest, path: list[str], 
         case ["GET", "tools"]:
             dialect = parse_qs(query).get("dialect", ["standard"])[0]
             if dialect not in DIALECTS:
-                raise _HttpError(400, f"unknown dialect {short_repr(dialect)}; use one of: {', '.join(DIALECTS)}")
+                raise _HttpError(400, f"unknown dialect {short_repr(dialect)}; {suggest(dialect, DIALECTS)}")
             return {"tools": [DIALECTS[dialect](tool) for tool in session_tools(session.causes, is_shift=is_shift)]}
         case ["GET", "help"]:
             note = "Arguments with ? are optional. GET tools has the full descriptions and schemas."
@@ -143,7 +151,15 @@ async def _handle(tools: SessionTools, request: ServerRequest, path: list[str], 
             return {"note": note, "tools": dict(map(_summarise, listed))}
         case ["POST", "tools", name]:
             return (await tools.call(name, _parse_json_object(request.body))).to_json()
-    raise _HttpError(404, f"unknown route {request.method} {'/'.join(path)}; GET the session URL to list the routes")
+    raise _HttpError(404, f"unknown route {request.method} {'/'.join(path)}; {_suggest_route('/'.join(path))}")
+
+
+def _suggest_route(path: str) -> str:
+    """Suggest the route with the most similar path. If the path itself is right, that shows the right method."""
+    by_path = {route.partition(" ")[2].partition("?")[0]: route for route in REQUESTS}
+    if near := closest_names(path, by_path):
+        return suggest(by_path[near[0]], REQUESTS)
+    return "GET the session URL to list the routes"
 
 
 def _summarise(tool: Tool) -> tuple[str, str]:
