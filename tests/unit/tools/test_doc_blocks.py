@@ -24,7 +24,7 @@ def test_markers_are_valid():
 
 
 def test_nothing_advises_installing_drillyard_from_pypi():
-    from_pypi = re.compile(r"""(pip install|uv add|pipx install) ['"]?drillyard\b(?![/-]| @)""")
+    from_pypi = re.compile(r"""(pip install|uv add|pipx install) ['"]?drillyard\b(?![/-]|(\[[\w,]+\])? @)""")
     files = [*DOCUMENTS, *ROOT.glob("src/**/*.py"), *ROOT.glob("examples/*.py")]
     assert [path for path in files if from_pypi.search(path.read_text())] == []
 
