@@ -11,7 +11,7 @@ from drillyard.campaigns.campaign_run import CampaignRun
 from drillyard.campaigns.executors import available_cores, open_local_pool
 from drillyard.campaigns.folder import CampaignFolder
 from drillyard.campaigns.merging import summarise
-from drillyard.campaigns.plan import check_runnable_locally, read_campaign_file
+from drillyard.campaigns.plan import check_runnable_locally, install_servers, read_campaign_file
 from drillyard.campaigns.records import TrialResult
 from drillyard.campaigns.report_files import report_if_stopped, update_folder_report
 from drillyard.campaigns.summary import CampaignSummary
@@ -37,6 +37,7 @@ async def run_campaign(
         raise Misuse(f"shard {shard} does not exist", "pass (I, N) with I from 1 to N, such as (2, 4)")
     plan, folder, directory = read_campaign_file(file, warnings.warn), CampaignFolder(output), Path.cwd() / file.parent
     check_runnable_locally(plan, directory, home, output)
+    await install_servers(plan, home)
     with open_local_pool(jobs or available_cores(), home) as pool, folder.lock_shard(*shard):
         trials = CampaignRun(plan, list(plan.trial_keys(*shard)), folder, directory, rerun_void=rerun_void)
         with report_if_stopped(output):

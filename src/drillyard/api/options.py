@@ -12,7 +12,7 @@ from drillyard.health.report import ProgressListener
 from drillyard.inputs.limits import BadInput
 from drillyard.inputs.quantities import Duration, parse_timeout
 from drillyard.model.deployment import DEFAULT_NAME
-from drillyard.model.topology import Profile, Role, Topology, TopologyError, TopologyProblem
+from drillyard.model.topology import Profile, Topology, TopologyError, TopologyProblem
 from drillyard.runtimes.contract import TIMEOUT_S, ContainerImages, UpRequest
 from drillyard.runtimes.registry import entry_named
 
@@ -60,13 +60,14 @@ class ClusterOptions:
             relays=self.relays,
             context=self.context,
             namespace=self.namespace,
+            version=self.version,
         )
 
     def _images(self) -> ContainerImages | None:
         if self.version is None and self.pd_image is None and self.tikv_image is None:
             return None
-        tagged = {role: f"pingcap/{role.value}:{self.version}" if self.version else None for role in Role}
-        return ContainerImages(self.pd_image or tagged[Role.PD], self.tikv_image or tagged[Role.TIKV])
+        tagged = ContainerImages.of_version(self.version)
+        return ContainerImages(self.pd_image or tagged.pd, self.tikv_image or tagged.tikv)
 
     def _topology(self) -> Topology | None:
         counts = (self.pd, self.tikv, self.profile)

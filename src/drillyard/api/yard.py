@@ -148,6 +148,7 @@ class Yard:
         topology: Topology | str | os.PathLike[str] | None = None,
         pd_binary: str | None = None,
         tikv_binary: str | None = None,
+        version: str | None = None,
         grade: str = "full",
         time_limit_s: Duration | None = None,
         calls: int | None = None,
@@ -175,7 +176,9 @@ class Yard:
             operator = create_operator(operator, seed, self.home, print, name, given)
         elif not isinstance(operator, Operator):
             operator = Operator(getattr(operator, "__name__", "function"), operator)
-        wanted = ClusterOptions(topology=topology, pd_binary=pd_binary, tikv_binary=tikv_binary, runtime=runtime)
+        wanted = ClusterOptions(
+            topology=topology, pd_binary=pd_binary, tikv_binary=tikv_binary, version=version, runtime=runtime
+        )
         return await run_drill(
             self._scope, TrialRequest(drill, operator, seed, wanted.request(name), tapes, options), hear
         )

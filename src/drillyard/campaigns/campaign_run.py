@@ -40,6 +40,8 @@ def is_trial_finished(attempts: Sequence[TrialAttempt]) -> bool:
 
 def describe_incompatibility(one: TrialResult, other: TrialResult) -> str:
     """Describe why two results cannot be combined in one report, or return an empty string if they can."""
+    if one.terms.server_version != other.terms.server_version:
+        return "a different version of PD and TiKV"
     if one.terms != other.terms:
         return "a different runtime, grading mode or limit"
     if one.version != other.version:

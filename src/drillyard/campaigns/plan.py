@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import secrets
 from collections import Counter
 from collections.abc import Callable, Iterable
 from contextlib import chdir
@@ -24,7 +25,9 @@ from drillyard.inputs.files import read_text
 from drillyard.inputs.limits import MAX_TABLES, BadInput, short_repr
 from drillyard.inputs.quantities import parse_timeout
 from drillyard.inputs.records import convert
-from drillyard.operators.registry import EXEC_PREFIX, OPERATOR_DESCRIPTIONS
+from drillyard.operators.registry import EXEC_PREFIX, OPERATOR_DESCRIPTIONS, suggest_operator
+from drillyard.runtimes import tiup
+from drillyard.runtimes.dispatch import RuntimeDispatcher
 from drillyard.runtimes.registry import DEFAULT, VIRTUAL, entry_named
 
 MAX_OPERATORS, MAX_LABEL_LENGTH = 20, 200
@@ -56,6 +59,7 @@ class CampaignFile(Struct, frozen=True, forbid_unknown_fields=True):
     calls: Annotated[int, Meta(ge=1, le=10**15)] | None = None
     pd_binary: str | None = None
     tikv_binary: str | None = None
+    version: Annotated[str, Meta(min_length=1)] | None = None
 
 
 def read_campaign_file(path: Path, notify: Callable[[str], None] = lambda text: None) -> CampaignPlan:
@@ -101,15 +105,22 @@ def check_runnable_locally(plan: CampaignPlan, directory: Path, home: Path, outp
             ) from error
 
 
+async def install_servers(plan: CampaignPlan, home: Path) -> None:
+    """Download the campaign's servers now, so that a failure stops the campaign instead of voiding its trials."""
+    await RuntimeDispatcher(home).install_servers(build_up_request(plan.terms, f"trial-{secrets.token_hex(4)}"))
+
+
 def _build_settings(file: CampaignFile, directory: Path) -> CampaignSettings:
     pd, tikv = (one and str((directory / one).absolute()) for one in (file.pd_binary, file.tikv_binary))
+    entry = entry_named(file.runtime or (DEFAULT if pd or tikv or file.version else VIRTUAL).name)
     terms = CampaignSettings(
-        runtime=entry_named(file.runtime or (DEFAULT if pd or tikv else VIRTUAL).name).name,
+        runtime=entry.name,
         grade=file.grade,
         time_limit_s=None if file.time_limit is None else parse_timeout(file.time_limit, "time_limit"),
         calls=file.calls,
         pd_binary=pd or None,
         tikv_binary=tikv or None,
+        server_version=tiup.parse_version(file.version) if file.version and entry.runs_binaries else file.version,
     )
     build_trial_options(terms)
     for given in file.operators:
@@ -130,8 +141,8 @@ def _plan_operator(given: str | OperatorTable, directory: Path) -> PlannedOperat
     if "\0" in "".join((table.run, *table.sandbox_paths, *table.sandbox_env)):
         raise BadInput(f"the operator {short_repr(table.run)} contains a null character", "remove it")
     if table.run not in OPERATOR_DESCRIPTIONS and not table.run.startswith(EXEC_PREFIX):
-        usable = ", ".join(name for name in OPERATOR_DESCRIPTIONS if name not in INTERACTIVE_OPERATORS)
-        raise BadInput(f"unknown operator {short_repr(table.run)}", f"use one of: {usable}")
+        usable = [name for name in OPERATOR_DESCRIPTIONS if name not in INTERACTIVE_OPERATORS]
+        raise BadInput(f"unknown operator {short_repr(table.run)}", suggest_operator(table.run, usable))
     planned = PlannedOperator(
         label=table.label or redact(table.run).text[:MAX_LABEL_LENGTH],
         run=table.run,

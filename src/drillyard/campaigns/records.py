@@ -32,6 +32,7 @@ class CampaignSettings(CampaignRecord, frozen=True):
     calls: int | None = None
     pd_binary: str | None = None
     tikv_binary: str | None = None
+    server_version: str | None = None
 
 
 class PlannedOperator(CampaignRecord, frozen=True):

@@ -50,7 +50,7 @@ from drillyard.errors import Busy, DrillyardError, Misuse
 from drillyard.model.tape import ActionEvent, CrashEvent, LoadEvent, events_of_type, first_event_of_type
 from drillyard.operations import operate, status
 from drillyard.operators.registry import Operator, OperatorOptions, create_operator
-from drillyard.runtimes.contract import UpRequest
+from drillyard.runtimes.contract import ContainerImages, UpRequest
 from drillyard.runtimes.registry import VIRTUAL
 from drillyard.system import locks, memory_files, ports
 from drillyard.system.disk_space import check_space_for_trials
@@ -66,7 +66,14 @@ def build_trial_options(terms: CampaignSettings) -> TrialOptions:
 
 
 def build_up_request(terms: CampaignSettings, name: str) -> UpRequest:
-    return UpRequest(name, pd_binary=terms.pd_binary, tikv_binary=terms.tikv_binary, runtime=terms.runtime)
+    return UpRequest(
+        name,
+        pd_binary=terms.pd_binary,
+        tikv_binary=terms.tikv_binary,
+        runtime=terms.runtime,
+        version=terms.server_version,
+        images=ContainerImages.of_version(terms.server_version) if terms.server_version else None,
+    )
 
 
 def operator_options(planned: PlannedOperator) -> OperatorOptions:

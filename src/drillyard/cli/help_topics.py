@@ -56,7 +56,7 @@ requestdistribution=zipfian
 CAMPAIGN_FILE = HelpSection(
     "Campaign file",
     "FILE is TOML. It accepts the operators of `drill run`, except human and mcp. Paths are relative to the file. "
-    "You can also set seed, grade, time_limit, calls, pd_binary and tikv_binary, as in `drill run`.",
+    "You can also set seed, grade, time_limit, calls, version, pd_binary and tikv_binary, as in `drill run`.",
     code="""\
 suite = "basics"      # or: drills = ["store-lost", "my-drill.toml"]
 trials = 3            # per operator and drill

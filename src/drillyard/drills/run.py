@@ -81,16 +81,16 @@ def load_for_cluster(name: str, seed: int, asked: UpRequest | None) -> Drill:
 
 def _abilities_of(asked: UpRequest) -> frozenset[Ability]:
     entry = entry_named(asked.runtime)
-    servers = entry.expected_server_kind(asked.pd_binary), entry.expected_server_kind(asked.tikv_binary)
+    servers = [entry.expected_server_kind(binary, asked.version) for binary in (asked.pd_binary, asked.tikv_binary)]
     return frozenset.intersection(*(entry.abilities_of(server, has_relays=True) for server in servers))
 
 
 def _check_supported(drill: Drill, asked: UpRequest) -> None:
     entry, abilities = entry_named(asked.runtime), _abilities_of(asked)
-    if entry.is_virtual and (asked.pd_binary, asked.tikv_binary) != (None, None):
+    if entry.is_virtual and (asked.pd_binary, asked.tikv_binary, asked.version) != (None, None, None):
         raise Misuse(f"the {entry.name} runtime cannot run real servers", "use --runtime local")
     fix = "use --runtime virtual, or --runtime local with emulated servers"
-    if drill.is_shift and entry.expected_server_kind(asked.tikv_binary) != EMULATED:
+    if drill.is_shift and entry.expected_server_kind(asked.tikv_binary, asked.version) != EMULATED:
         raise Misuse("a shift needs emulated stores, because its regions have a nominal size", fix)
     for fault in drill.faults:
         kind = get_fault_kind(fault.kind)
@@ -122,7 +122,7 @@ def build_cluster_request(drill: Drill, asked: UpRequest) -> UpRequest:
     entry, kinds = entry_named(asked.runtime), [get_fault_kind(fault.kind) for fault in drill.faults]
     topology = _resolve_topology(drill, asked.topology)
     for_faults = {key: value for kind in kinds for key, value in kind.store_config.items()}
-    is_emulated = entry.expected_server_kind(asked.tikv_binary) == EMULATED
+    is_emulated = entry.expected_server_kind(asked.tikv_binary, asked.version) == EMULATED
     defaults = {} if is_emulated else {**_REAL_STORE_CONFIG, **for_faults}
     configs = {Role.PD: drill.setup.pd_settings, Role.TIKV: {**defaults, **drill.setup.tikv_settings}}
     topology = replace(
@@ -164,6 +164,7 @@ async def run_drill(
         virtual_time.reject_if_sockets_needed(operator.needs_sockets)
     else:
         await _prepare_runtime(scope, drill, request)
+        request = await scope.runtime.install_servers(request)  # before the tape's clock starts
     folder = order.tapes or tapes_directory(scope.home)
     path = create_tape_file(folder, "trial")
     with hold_lock(path), closing(path.open("a", encoding="utf-8")) as out:

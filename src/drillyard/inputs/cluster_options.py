@@ -32,11 +32,11 @@ SHAPE = (
     Option("topology", str, "FILE", "TOML file that describes the members and their settings.", is_file=True),
     Option("profile", str, "NAME", "Timing profile: laptop (short timeouts) or upstream (the PD and TiKV defaults)."),
 )
-IMAGES = (
-    Option("version", str, "TAG", "Tag of the PD and TiKV container images."),
+_IMAGE_NAMES = (
     Option("pd_image", str, "IMAGE", "Container image for PD."),
     Option("tikv_image", str, "IMAGE", "Container image for TiKV."),
 )
+IMAGES = (Option("version", str, "TAG", "Tag of the PD and TiKV container images."), *_IMAGE_NAMES)
 WANTED = (
     *SHAPE,
     Option("port", int, "PORT", "Client port of the first PD member. The other PD members use the ports after it."),
@@ -51,6 +51,7 @@ WANTED = (
     ),
     Option("context", str, "NAME", "Kubernetes context. Later commands on this cluster reuse it."),
     Option("namespace", str, "NAME", "Existing Kubernetes namespace to run in (default: create one)."),
-    *IMAGES,
+    Option("version", str, "TAG", "Run real PD and TiKV of this version, such as v8.5.5, from TiUP or as images."),
+    *_IMAGE_NAMES,
     Option("timeout_s", float, "DURATION", "How long to wait for the health checks to pass.", default=60.0),
 )

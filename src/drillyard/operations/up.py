@@ -54,9 +54,11 @@ if TYPE_CHECKING:
 
 async def up(cluster: ClusterAccess, request: UpRequest) -> Report:
     """Start the cluster if it is not running, and wait until all health checks pass."""
-    began = cluster.clock.now()
     if request.topology is not None and not request.topology.of_role(Role.TIKV):
         raise Misuse("the topology has no TiKV", "add at least one; a cluster needs a store to become healthy")
+    if request.version is not None:
+        request = await cluster.runtime.install_servers(request)
+    began = cluster.clock.now()  # a download does not count against the timeout
     plan = await cluster.runtime.prepare(request)
     deployment = await cluster.refresh()
     entries: list[TimelineEntry] = []

@@ -36,6 +36,11 @@ class ContainerImages:
     pd: str | None = None
     tikv: str | None = None
 
+    @classmethod
+    def of_version(cls, version: str | None) -> ContainerImages:
+        """Return the vendor's images with this tag."""
+        return cls(f"pingcap/pd:{version}", f"pingcap/tikv:{version}") if version else cls()
+
 
 @dataclass(frozen=True, slots=True)
 class UpRequest:
@@ -53,6 +58,7 @@ class UpRequest:
     context: str | None = None  # Kubernetes context
     hides_host: bool = False  # local members report `emulator.host.standard_host` instead of this machine
     namespace: str | None = None  # an existing Kubernetes namespace to run in
+    version: str | None = None  # the vendor's release to run; container runtimes read it from `images` instead
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,17 +9,20 @@ import contextlib
 import os
 from collections.abc import AsyncIterator, Mapping
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
+from dataclasses import replace
 from pathlib import Path
 from typing import cast
 
 from drillyard.errors import Misuse, PlanDiffers, PlanUnreadable, RuntimeRefusal
 from drillyard.model.deployment import Deployment, LogTail, MemberEvent, Operation, StopReport, removal_command
 from drillyard.model.member import DeployedMember
+from drillyard.model.topology import Role
 from drillyard.runtimes import registry
 from drillyard.runtimes.contract import (
     AttachRequest,
     ClockControl,
     ClusterResizer,
+    ContainerImages,
     DiskControl,
     LinkControl,
     MemberRoute,
@@ -73,8 +76,27 @@ class RuntimeDispatcher:
     def orphans(self) -> tuple[OrphanedCluster, ...]:
         return self.home.orphans()
 
+    async def install_servers(self, request: UpRequest) -> UpRequest:
+        """Return the request with its version replaced by server binaries, if its runtime runs binaries.
+
+        Call this before `prepare`, and before starting any timer, because it may download for minutes. A binary in
+        the request takes precedence over the version. Raises Misuse or ExecutableUnusable.
+        """
+        if request.version is None or not self._choose_entry(request).runs_binaries:
+            return request
+        if request.images not in (None, ContainerImages.of_version(request.version)):
+            return request  # `prepare` rejects container images, so there is no point in downloading
+        from drillyard.runtimes import tiup
+
+        given = {Role.PD: request.pd_binary, Role.TIKV: request.tikv_binary}
+        binaries = given | await tiup.install(request.version, [role for role in Role if given[role] is None])
+        return replace(request, version=None, images=None, pd_binary=binaries[Role.PD], tikv_binary=binaries[Role.TIKV])
+
     async def prepare(self, request: UpRequest) -> StoredPlan:
         """Load or create the cluster's plan. Raises Misuse or PortTaken."""
+        return await self._get_runtime(self._choose_entry(request)).prepare(request)
+
+    def _choose_entry(self, request: UpRequest) -> registry.RuntimeEntry:
         there = registry.entry_for_directory(self.home.directory(request.name))
         chosen = there if request.runtime is None else registry.entry_named(request.runtime)
         if chosen is not there and request.name in self.cluster_names():
@@ -83,7 +105,7 @@ class RuntimeDispatcher:
         for option, value in (("--context", request.context), ("--namespace", request.namespace)):
             if value is not None and not chosen.has_contexts:
                 raise Misuse(f"the {chosen.name} runtime does not support {option}", "add --runtime kubernetes")
-        return await self._get_runtime(chosen).prepare(request)
+        return chosen
 
     async def start(self, plan: StoredPlan, notify: Notify = lambda _: None) -> Deployment:
         self.home.clear_dead_owner(plan.name)

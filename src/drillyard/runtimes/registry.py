@@ -34,10 +34,11 @@ class RuntimeEntry:
     is_attached: bool = False  # implements `contract.SupportsAttach` and never starts members
     has_contexts: bool = False  # accepts `UpRequest.context` and implements `contract.SupportsKubeContexts`
     drill_rate: int | None = None  # drill load in operations per second, if the default is too high
+    runs_binaries: bool = False  # runs server executables, so `UpRequest.version` is installed through TiUP
 
-    def expected_server_kind(self, binary: str | None) -> str:
-        """Return the expected server kind: real if an executable is given, otherwise the runtime's default."""
-        return self.usual_server if binary is None else REAL
+    def expected_server_kind(self, binary: str | None, version: str | None = None) -> str:
+        """Return the expected server kind: real if an executable or version is given, otherwise the default."""
+        return self.usual_server if binary is None and version is None else REAL
 
     def abilities_of(self, kind: str, *, has_relays: bool) -> frozenset[Ability]:
         return self.abilities.get(kind, frozenset()) | (self.by_relays if has_relays else frozenset())
@@ -54,6 +55,7 @@ LOCAL = RuntimeEntry(
     Profile.LAPTOP,
     {EMULATED: frozenset(Ability), REAL: frozenset(Ability) - _RELAY_ABILITIES - _EMULATOR_ABILITIES},
     by_relays=_RELAY_ABILITIES,
+    runs_binaries=True,
 )
 COMPOSE = RuntimeEntry(
     "compose",

@@ -217,8 +217,12 @@ def labelled_trial_settings(summary: CampaignSummary) -> Iterator[tuple[str, str
 
 
 def describe_real_servers(terms: CampaignSettings) -> str:
-    """Return which servers run from real binaries, such as "PD and TiKV". Container images are not considered."""
-    return " and ".join(name for name, binary in (("PD", terms.pd_binary), ("TiKV", terms.tikv_binary)) if binary)
+    """Return the servers chosen by binary or by version, such as "PD and TiKV" or "PD v8.5.5 and TiKV v8.5.5"."""
+    return " and ".join(
+        name if binary else f"{name} {terms.server_version}"
+        for name, binary in (("PD", terms.pd_binary), ("TiKV", terms.tikv_binary))
+        if binary or terms.server_version
+    )
 
 
 def _join_distinct(values: Iterable[str]) -> str:

@@ -112,6 +112,7 @@ def run(
         plan = planning.read_campaign_file(Path(file), console.print_stderr)
         if not where["scheduler"]:
             planning.check_runnable_locally(plan, directory, yard.home, folder.path)
+            await planning.install_servers(plan, yard.home)
         if not (keys := list(plan.trial_keys(*shard))):
             console.print_stderr("this shard has no trials")
         with _open_pool(yard.home, **where) as pool, folder.lock_shard(*shard):

@@ -16,7 +16,7 @@ from drillyard.model.plurals import format_count
 if TYPE_CHECKING:
     from drillyard.drills.check import AllowanceCheck, DrillCheckResult
 
-CLUSTER_OPTIONS = ("topology", "pd_binary", "tikv_binary", "runtime")
+CLUSTER_OPTIONS = ("topology", "pd_binary", "tikv_binary", "runtime", "version")
 suite_option = option(
     "--suite", help="Select the drills in this suite: basics, oncall, oncall-hard or shifts.", metavar="SUITE"
 )
@@ -105,9 +105,10 @@ def check(names: tuple[str, ...], suite: str | None, only_solutions: bool, as_js
     The check also runs the drill's traps (plausible but wrong repairs) and four naive operators: `none`, `random`,
     `blind` and `restart everything`. Each of these must fail, even though it submits the correct answers.
 
-    Each trial gets its own cluster, which runs on virtual (simulated) time unless you pass --runtime or a server
-    binary. On virtual time, the drill's allowance must cover the cost of every solution, and be at most twice the first
-    solution's cost plus 2 s. The exit code is 8 if a trial has an unexpected result or an allowance does not fit.
+    Each trial gets its own cluster, which runs on virtual (simulated) time unless you pass --runtime, --version or
+    a server binary. On virtual time, the drill's allowance must cover the cost of every solution, and be at most twice
+    the first solution's cost plus 2 s. The exit code is 8 if a trial has an unexpected result or an allowance does not
+    fit.
     """
     if bool(names) == (suite is not None):
         raise click.UsageError("specify either drill names or --suite SUITE")
@@ -123,7 +124,7 @@ def check(names: tuple[str, ...], suite: str | None, only_solutions: bool, as_js
 
     command, yard = begin_command("drill check", as_json)
     cluster = {option: wanted[option] for option in CLUSTER_OPTIONS}
-    if not (cluster["runtime"] or cluster["pd_binary"] or cluster["tikv_binary"]):
+    if not (cluster["runtime"] or cluster["pd_binary"] or cluster["tikv_binary"]) and cluster["version"] is None:
         cluster["runtime"] = VIRTUAL.name
 
     async def execute() -> int:
