@@ -34,7 +34,7 @@ from drillyard.health.report import format_time_of_day as format_time_of_day
 from drillyard.inputs.documents import parse_json
 from drillyard.inputs.files import read_text
 from drillyard.model.deployment import Deployment, format_name_option
-from drillyard.model.member import DeployedMember
+from drillyard.model.member import DeployedMember, Exit
 from drillyard.model.observation import Observation
 from drillyard.model.topology import Role
 from drillyard.runtimes.contract import MemberRoute, Runtime
@@ -101,16 +101,36 @@ async def save_unrecorded_exits(runtime: Runtime, deployment: Deployment, now: f
     """Save a bundle if a member's unexpected exit has not been recorded yet. Return its directory, or "" otherwise.
 
     Call this before removing or restarting members. It covers the case where an earlier command was killed before it
-    could save the evidence.
+    could save the evidence. An exit that a `kill` fault caused is not unexpected.
     """
     unasked = [(m.name, m.exit) for m in deployment.members if m.exit is not None and not m.exit.asked]
     reported = _read_recorded_exits(deployment.evidence_dir) if unasked else set()
-    unseen = [(name, end) for name, end in unasked if (name, end.at) not in reported]
+    unseen = [
+        (name, end)
+        for name, end in unasked
+        if (name, end.at) not in reported and not _was_injected(deployment, name, end)
+    ]
     if not unseen:
         return ""
     words = "; ".join(f"{name} exited: {end}" for name, end in unseen)
     problem = Problem(ReportOutcome.MEMBER_EXITED, f"{deployment.name}: {words}", culprit=unseen[0][0])
     return str(await save(runtime, BundleSubject("unasked-end", deployment, trouble=problem), now))
+
+
+def _was_injected(deployment: Deployment, member: str, end: Exit) -> bool:
+    """True if the member died of SIGKILL while a `kill` fault on it was open."""
+    from drillyard.faults import ledger as ledgers
+
+    home = deployment.directory.parent.parent
+    if end.signal_name != "SIGKILL" or end.is_oom or not ledgers.exists(home):
+        return False
+    with contextlib.suppress(ledgers.LedgerUnusable), ledgers.opened(home) as ledger:
+        return any(
+            (entry.intent.kind, entry.intent.target) == ("kill", member)
+            and ledger.state_changes(entry.id)[0][0] <= end.at
+            for entry in ledger.faults_since(deployment.name, end.at)
+        )
+    return False
 
 
 def _read_recorded_exits(directory: Path) -> set[tuple[str, float]]:
