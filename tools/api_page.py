@@ -179,7 +179,7 @@ the manual never mentioned are not kept.
 SECTIONS = {
     START: ("cluster_sync", "cluster", "ClusterOptions", "Cluster", "SyncCluster"),
     HEALTH: ("Report", "Problem", "ClusterFinding", "Cause", "MemberRow"),
-    FAULTS: ("InjectedFault", "LoadPlan", "SyncLoad", "LoadResult"),
+    FAULTS: ("InjectedFault", "ChaosLog", "ChaosFault", "LoadPlan", "SyncLoad", "LoadResult"),
     DRILLS: ("Yard", "OperatorOptions", "OperatorSession", "ActionResult", "GradedTrial", "Grade"),
     CAMPAIGNS: (
         "load_campaign",

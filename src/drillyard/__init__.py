@@ -83,6 +83,7 @@ _EXPORTS = {  # module -> the public names that it defines
     "health.survivability": ("CriticalMember", "FailureTolerance", "LostQuorums"),
     "load.control": ("LoadResult", "RunningLoad"),
     "load.plan": ("LoadPlan",),
+    "operations.chaos": ("ChaosFault", "ChaosLog"),
     "load.properties": ("WorkloadProperties",),
     "model.deployment": ("TiFlashStore",),
     "model.drill_expectations": ("Resolution",),

@@ -106,6 +106,8 @@ from drillyard.health.survivability import LostQuorums as LostQuorums
 from drillyard.load.control import LoadResult as LoadResult
 from drillyard.load.control import RunningLoad as RunningLoad
 from drillyard.load.plan import LoadPlan as LoadPlan
+from drillyard.operations.chaos import ChaosFault as ChaosFault
+from drillyard.operations.chaos import ChaosLog as ChaosLog
 from drillyard.load.properties import WorkloadProperties as WorkloadProperties
 from drillyard.model.deployment import TiFlashStore as TiFlashStore
 from drillyard.model.drill_expectations import Resolution as Resolution

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterator, Sequence
 from contextlib import (
     AbstractAsyncContextManager,
     contextmanager,
@@ -23,6 +23,7 @@ from drillyard.inputs.quantities import Duration
 if TYPE_CHECKING:  # imported lazily at run time, to keep start-up fast
     from drillyard.faults.fault import InjectedFault
     from drillyard.load import Line, LoadPlan, LoadResult, RunningLoad
+    from drillyard.operations.chaos import ChaosLog
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -93,20 +94,27 @@ class SyncCluster(BlockingActionMethods):
         force: bool = False,
         **options: str | float | bool,
     ) -> Iterator[InjectedFault]:
-        context = self._handle.fault(kind, target, for_s=for_s, force=force, **options)
-        injected = self._loop.run(_enter(context))
-        try:
+        with self._entered(self._handle.fault(kind, target, for_s=for_s, force=force, **options)) as injected:
             yield injected
-        finally:
-            self._loop.run(_exit(context))
+
+    @contextmanager
+    def chaos(
+        self, *, seed: int | None = None, kinds: str | Sequence[str] = (), interval_s: Duration | None = None
+    ) -> Iterator[ChaosLog]:
+        with self._entered(self._handle.chaos(seed=seed, kinds=kinds, interval_s=interval_s)) as log:
+            yield log
 
     @contextmanager
     def load(self, plan: LoadPlan | None = None) -> Iterator[SyncLoad]:
         """Run a workload during a `with` block. Call the workload's `stop()` to find out whether data was lost."""
-        context = self._handle.load(plan)
-        running = self._loop.run(_enter(context))
-        try:
+        with self._entered(self._handle.load(plan)) as running:
             yield SyncLoad(self._loop, running)
+
+    @contextmanager
+    def _entered(self, context: AbstractAsyncContextManager[T]) -> Iterator[T]:
+        value = self._loop.run(_enter(context))
+        try:
+            yield value
         finally:
             self._loop.run(_exit(context))
 

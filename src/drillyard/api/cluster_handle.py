@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import (
     aclosing,
     asynccontextmanager,
@@ -36,6 +36,7 @@ if TYPE_CHECKING:  # imported lazily at run time, to keep start-up fast
     from drillyard.faults.fault import InjectedFault
     from drillyard.health.incidents import IncidentEvent
     from drillyard.load import LoadPlan, RunningLoad
+    from drillyard.operations.chaos import ChaosLog
     from drillyard.operations.measure_outage import OutageReport
     from drillyard.watch.finding_tracker import FindingsUpdate
     from drillyard.watch.watcher import Health
@@ -128,6 +129,19 @@ class Cluster(ActionMethods):
         """
         async with self._access() as cluster, status.forwarding(cluster) as connection:
             yield connection
+
+    @asynccontextmanager
+    async def environment(self) -> AsyncIterator[dict[str, str]]:
+        """Yield the environment variables that `drillyard run` gives to its command, such as `PD_ENDPOINTS`.
+
+        On Kubernetes, the addresses are forwarded ports that stay open until the `with` block ends.
+        """
+        from drillyard.operations.client_variables import client_variables
+
+        async with self._access() as cluster:
+            variables = await client_variables(cluster)
+            variables["PD_ADDRS"] = variables["PD_ENDPOINTS"]  # the name that `connect --env` exports
+            yield variables | {"DRILLYARD_CLUSTER": self.name, "DRILLYARD_HOME": str(cluster.home)}
 
     async def write_hosts(self, path: str | os.PathLike[str]) -> None:
         """Add the host names of the members' containers to a hosts file, such as /etc/hosts.
@@ -285,6 +299,23 @@ class Cluster(ActionMethods):
         self._check_no_trial()
         wanted = Fault(kind, target, options, None if for_s is None else parse_timeout(for_s, "for_s"))
         return await self._run(add, wanted, is_kept=True, force=force)
+
+    @asynccontextmanager
+    async def chaos(
+        self, *, seed: int | None = None, kinds: str | Sequence[str] = (), interval_s: Duration | None = None
+    ) -> AsyncIterator[ChaosLog]:
+        """Inject a seeded series of faults during a `with` block, as `drillyard run --chaos` does.
+
+        A fault starts about every `interval_s` seconds (10 by default) and lasts half of that time. Only one is active
+        at a time, and none breaks a quorum. Raises `Misuse` if no member may fail, or a kind is not supported.
+        """
+        from drillyard.faults.series import ChaosPlan
+        from drillyard.operations.chaos import run_chaos
+
+        self._check_no_trial()
+        plan = ChaosPlan.from_user_input(seed, kinds, interval_s)
+        async with self._access() as cluster, run_chaos(cluster, plan) as log:
+            yield log
 
     async def faults(self) -> tuple[InjectedFault, ...]:
         """Return the faults that have not been healed."""

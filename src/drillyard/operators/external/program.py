@@ -13,15 +13,14 @@ import re
 import shlex
 import shutil
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack
 from dataclasses import dataclass, replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from drillyard.access import ClusterAccess
 from drillyard.errors import Misuse
 from drillyard.model.tape import CrashEvent
-from drillyard.model.topology import Role
+from drillyard.operations.client_variables import client_variables
 from drillyard.operators.external import prometheus
 from drillyard.operators.external.agent_lines import AgentLines
 from drillyard.operators.external.process_group import LaunchSpec, run_process_group
@@ -29,7 +28,6 @@ from drillyard.operators.external.sandbox import ProgramEnvironment
 from drillyard.operators.session import OperatorSession
 from drillyard.operators.tools import SessionTools
 from drillyard.operators.transports import http_api, lazy_mcp, stdio_bridge
-from drillyard.wire import tls
 
 SESSION_VARIABLES = ("DRILLYARD_SESSION", "DRILLYARD_DESK")  # DRILLYARD_DESK is for backward compatibility
 PROVIDER_UNAVAILABLE = 75  # the exit code with which a program reports an outage of its model provider (EX_TEMPFAIL)
@@ -106,7 +104,7 @@ class OperatorProgram:
         session, cluster = tools.session, tools.session.executor.cluster
         address = await stack.enter_async_context(http_api.serve_session(session, tools))
         variables = dict.fromkeys(SESSION_VARIABLES, address)
-        variables |= {} if session.terms.is_virtual else await _cluster_variables(cluster)
+        variables |= {} if session.terms.is_virtual else await client_variables(cluster)
         variables["DRILLYARD_TASK"] = session.terms.task
         variables["DRILLYARD_TASK_FILE"] = _write_private_file(folder / "task.txt", session.terms.task)
         if self.has_mcp:
@@ -137,24 +135,6 @@ async def _run_program(launch: LaunchSpec, tools: SessionTools) -> tuple[str, bo
         finally:
             tools.end()  # reject further calls before terminating the program
     return status.failure, status.code == PROVIDER_UNAVAILABLE or lines.is_provider_unavailable
-
-
-async def _cluster_variables(cluster: ClusterAccess) -> dict[str, str]:
-    """Return environment variables with PD endpoints that are reachable from this machine.
-
-    Published ports are preferred, because they do not change when a container restarts.
-    """
-    deployment = await cluster.refresh()
-    reach, network, endpoints = await cluster.connect(), deployment.network, []
-    published = network.published if network else {}
-    for pd in deployment.members_with_role(Role.PD):
-        with suppress(OSError):  # a stopped container has no address
-            endpoints.append(published.get(pd.address) or reach.resolve_address(pd.address))
-    variables = {"PD_ENDPOINT": "".join(endpoints[:1]), "PD_ENDPOINTS": ",".join(endpoints)}
-    variables["PD_URL"] = "".join(
-        f"{'https' if tls.files_for_address(one) else 'http'}://{one}" for one in endpoints[:1]
-    )
-    return variables | ({"COMPOSE_PROJECT_NAME": network.project} if network and network.project else {})
 
 
 def _mcp_variables(url: str, folder: Path, python: str) -> dict[str, str]:
