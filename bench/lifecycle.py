@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import shlex
 import subprocess
 import sys
@@ -15,6 +16,7 @@ import drillyard
 from bench import figures
 from bench.deployment import (
     COMMAND,
+    COMMAND_TIMEOUT_S,
     BenchCluster,
     TimedCommand,
     cpu_s,
@@ -84,6 +86,19 @@ def measure_startup(results: Results) -> None:
         results.add(figures.UP_MEMBERS_CPU, cpu_s(members) + exited_children_cpu_s(members))
         _record_milestones(deployment, up, results)
         results.add(figures.STOP, deployment.run("down", "--delete-data").took_s)
+
+
+def measure_run(results: Results) -> None:
+    """Time `run -- true` beside `up` and `down`, which start and remove the same cluster."""
+    with temporary_cluster() as deployment:
+        separate_s = deployment.up().took_s + deployment.run("down", "--delete-data").took_s
+        command = [COMMAND, "run", "--topology", deployment.topology, "--", "true"]
+        environment = os.environ | {"DRILLYARD_HOME": str(deployment.home)}
+        began = time.perf_counter()
+        subprocess.run(command, env=environment, check=True, capture_output=True, timeout=COMMAND_TIMEOUT_S)
+        run_s = time.perf_counter() - began
+    results.add(figures.RUN, run_s)
+    results.add(figures.RUN_RATIO, run_s / separate_s)
 
 
 def measure_forking(results: Results) -> None:

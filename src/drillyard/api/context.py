@@ -8,13 +8,14 @@ from contextlib import (
     asynccontextmanager,
     nullcontext,
 )
+from dataclasses import dataclass
 from typing import Unpack
 
 from drillyard.api.cluster_handle import Cluster
 from drillyard.api.options import ClusterKwargs, ClusterOptions, unique_name
 from drillyard.api.yard import Yard
 from drillyard.errors import DrillyardError, EvidenceLost, RuntimeRefusal
-from drillyard.health.report import ProgressListener, Report, ReportOutcome
+from drillyard.health.report import DownReport, ProgressListener, Report, ReportOutcome
 from drillyard.operations import status
 from drillyard.system.waiting import run_shielded
 
@@ -47,30 +48,45 @@ async def cluster(
 
     Raises `NotReady` if the cluster does not become healthy, and `RuntimeRefusal` if it cannot be started.
     """
-    yard = Yard(home, listener)
-    chosen = name or unique_name("cluster")
-    handle = yard.cluster(chosen)
+    yard, options = Yard(home, listener), ClusterOptions(**wanted)
+    async with lease_cluster(yard, name or unique_name("cluster"), options, keep) as lease:
+        try:
+            yield lease.cluster
+        except BaseException as error:
+            if lease.stops_cluster:
+                lease.keeps_data |= not await run_shielded(_save_evidence_for(lease.cluster, error))
+            raise
+
+
+@dataclass(slots=True)
+class ClusterLease:
+    """The temporary use of a cluster, and what happens to the cluster afterwards."""
+
+    cluster: Cluster
+    stops_cluster: bool
+    keeps_data: bool  # set this if the logs are the only evidence of a failure
+    down_report: DownReport | None = None
+
+
+@asynccontextmanager
+async def lease_cluster(yard: Yard, name: str, options: ClusterOptions, keep: bool) -> AsyncIterator[ClusterLease]:
+    """Provide a healthy cluster during the block, by the rules of `cluster`, but leave evidence to the caller."""
     await yard.recover()
     await yard.down_orphans()
-    existed = yard.exists(chosen)
-    was_up = existed and (await status.runtime_status(yard._scope.open_cluster(chosen))).is_up
-    is_saved = True
-    with nullcontext() if keep or existed else yard._scope.runtime.own_cluster(chosen):
+    existed = yard.exists(name)
+    was_up = existed and (await status.runtime_status(yard._scope.open_cluster(name))).is_up
+    lease = ClusterLease(yard.cluster(name), stops_cluster=not (keep or was_up), keeps_data=existed)
+    with nullcontext() if keep or existed else yard._scope.runtime.own_cluster(name):
         try:
-            report = await yard.up(ClusterOptions(**wanted), chosen)
+            report = await yard.up(options, name)
             if report.ending is not ReportOutcome.OK:
-                is_saved = report.may_be_removed
+                lease.keeps_data |= not report.may_be_removed
                 raise NotReady(report)
-            handle.report = report
-            try:
-                yield handle
-            except BaseException as error:
-                if not (keep or was_up):
-                    is_saved = await run_shielded(_save_evidence_for(handle, error))
-                raise
+            lease.cluster.report = report
+            yield lease
         finally:
-            if not (keep or was_up) and yard.exists(chosen):
-                await run_shielded(handle.down(delete_data=not existed and is_saved))
+            if lease.stops_cluster and yard.exists(name):
+                lease.down_report = await run_shielded(lease.cluster.down(delete_data=not lease.keeps_data))
 
 
 async def _save_evidence_for(handle: Cluster, error: BaseException) -> bool:

@@ -14,6 +14,7 @@ COMMAND_GROUPS = {  # help heading -> command -> module
     "Manage clusters": {
         "up": "clusters",
         "down": "clusters",
+        "run": "running",
         "list": "clusters",
         "reset": "clusters",
         "scale": "members",
@@ -33,6 +34,7 @@ COMMAND_GROUPS = {  # help heading -> command -> module
         "get": "keys",
         "put": "keys",
         "scan": "keys",
+        "leader": "keys",
         "load": "loads",
     },
     "Break and repair": {

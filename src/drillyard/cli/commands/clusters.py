@@ -477,7 +477,7 @@ def down(context: click.Context, name: str, is_all: bool, delete_data: bool, if_
     from drillyard.errors import NoSuchDeployment
     from drillyard.output import console, json_output
 
-    if is_all and context.get_parameter_source("name") is not click.core.ParameterSource.DEFAULT:
+    if is_all and context.get_parameter_source("name") is click.core.ParameterSource.COMMANDLINE:
         raise click.BadParameter("cannot be combined with --name", param_hint="--all")
     command, yard = begin_command("down", as_json)
 

@@ -88,7 +88,15 @@ def as_click_options(options: Iterable[Option]) -> Callable[[F], F]:
     )
 
 
-name_option = option("--name", "-n", help="Cluster name.", metavar="NAME", default=DEFAULT_CLUSTER_NAME)
+name_option = option(
+    "--name",
+    "-n",
+    help="Cluster name.",
+    metavar="NAME",
+    default=DEFAULT_CLUSTER_NAME,
+    envvar="DRILLYARD_CLUSTER",
+    show_envvar=True,
+)
 new_name_option = option("--name", "-n", help="Cluster name (default: chosen automatically).", metavar="NAME")
 json_option = option("--json", "as_json", help="Print the result as JSON.")
 shape_options = as_click_options(SHAPE)
@@ -133,8 +141,9 @@ def require_extra(name: str) -> Iterator[None]:
     try:
         yield
     except ModuleNotFoundError as missing:
-        fix = f"run `pip install '.[{name}]'` in your Drillyard checkout"
-        raise Misuse(f"this command needs the package {missing.name}", fix) from missing
+        from drillyard.system.extras import advise_installing
+
+        raise Misuse(f"this command needs the package {missing.name}", advise_installing(name)) from missing
 
 
 def begin_command(

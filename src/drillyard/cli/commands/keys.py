@@ -1,4 +1,4 @@
-"""Commands that read and write keys: `get`, `put` and `scan`.
+"""Commands that read and write keys, or find their leader: `get`, `put`, `scan` and `leader`.
 
 Keys and values are text, or hexadecimal with --hex. Unprintable bytes are escaped so that stored data cannot send
 control sequences to the terminal. JSON output always includes the hexadecimal form, plus the text if it is valid
@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from drillyard.cli.commands.common import begin_command, json_option, name_option, option, run_with_recovery
+from drillyard.cli.commands.common import TIMEOUT, begin_command, json_option, name_option, option, run_with_recovery
 from drillyard.cli.help_pages import DocumentedCommand
 
 if TYPE_CHECKING:
@@ -99,6 +99,31 @@ def scan(start: str, end: str, limit: int, is_hex: bool, name: str, as_json: boo
                 console.print_stderr(f"there are more keys; raise --limit to see more than {limit}")
 
         return command.report_result(exit_codes.OK, print_as_text, pairs=pairs_to_json(pairs), has_more=has_more)
+
+    return run_with_recovery(command, execute)
+
+
+@click.command("leader", cls=DocumentedCommand, examples=["leader cart", "leader cart --transactional"])
+@click.argument("key", metavar="KEY")
+@option("--transactional", help="The key is used in transactions, not with RawKV.")
+@option("--hex", "is_hex", help="Read the key in hexadecimal.")
+@option("--timeout", help="How long to wait for an election.", metavar="DURATION", type=TIMEOUT, default=30.0)
+@name_option
+@json_option
+def leader(key: str, transactional: bool, is_hex: bool, timeout: float, name: str, as_json: bool) -> int:
+    """Print the TiKV member that leads a key's region.
+
+    Kill that member to test a failover. The key does not have to exist.
+    """
+    from drillyard.cli import exit_codes
+    from drillyard.output import console
+
+    command, yard = begin_command("leader", as_json)
+    wanted = parse_bytes(key, is_hex)
+
+    async def execute() -> int:
+        member = await yard.cluster(name).leader_of(wanted, transactional=transactional, timeout_s=timeout)
+        return command.report_result(exit_codes.OK, lambda: console.print_line(member), leader=member)
 
     return run_with_recovery(command, execute)
 

@@ -1,0 +1,95 @@
+"""Runs the user's command as a shell would: in our process group, with our stdin, stdout and stderr."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import os
+import shutil
+import signal
+import subprocess
+import sysconfig
+from collections.abc import Callable, Mapping, Sequence
+
+from drillyard.errors import DrillyardError
+from drillyard.system.processes import identity
+
+NOT_EXECUTABLE, NOT_FOUND, SIGNAL_BASE = 126, 127, 128  # the exit codes of a POSIX shell
+KEYBOARD_SIGNALS = (signal.SIGINT, signal.SIGQUIT)
+
+
+class CannotRun(DrillyardError):
+    """The command does not exist or cannot be executed."""
+
+    def __init__(self, program: str, error_number: int) -> None:
+        self.exit_code = NOT_FOUND if error_number == errno.ENOENT else NOT_EXECUTABLE
+        fix = "check that it is an executable file, and that a script starts with a valid #! line"
+        if error_number == errno.ENOENT and not os.path.exists(program):  # noqa: PTH110 - the name may be too long
+            is_shell_text = any(character in program for character in " =|&;")
+            fix = "to use shell syntax, write `-- sh -c 'COMMAND'`" if is_shell_text else "check its name and PATH"
+        elif error_number == errno.ENOENT and "/" not in program:
+            fix = f"write ./{program} to run the file in this directory"
+        super().__init__(f"cannot run {program!r}: {os.strerror(error_number)}", fix)
+
+
+def base_environment() -> dict[str, str]:
+    """Return our environment, changed so that the command can call `drillyard` even if that is not on PATH."""
+    environment = dict(os.environ)
+    environment.pop("DRILLYARD_CALLED_AS", None)  # a relative path, such as ./yard
+    if shutil.which("drillyard") is None:
+        environment["PATH"] = os.pathsep.join([*os.get_exec_path(), sysconfig.get_path("scripts")])
+    return environment
+
+
+def check_program(program: str, environment: Mapping[str, str]) -> None:
+    """Raise `CannotRun` for the usual mistakes, so that they do not cost the start of a cluster."""
+    if shutil.which(program, path=environment.get("PATH")) is None:
+        exists = "/" in program and os.path.exists(program)  # noqa: PTH110
+        raise CannotRun(program, errno.EACCES if exists else errno.ENOENT)
+
+
+async def run_child(words: Sequence[str], environment: Mapping[str, str], on_start: Callable[[int, str], None]) -> int:
+    """Run the command and return its exit code. `on_start` receives its PID and identity.
+
+    From here on, a signal ends the command instead of this process, so the command keeps its cluster while it shuts
+    down, and nothing interrupts our own clean-up.
+    """
+    try:
+        child = subprocess.Popen(words, env=environment, close_fds=False)  # noqa: ASYNC220 - no await until it is watched
+    except OSError as error:
+        raise CannotRun(words[0], error.errno or errno.ENOENT) from None
+    known = identity(child.pid) or "exited"
+    on_start(child.pid, known)
+    loop = asyncio.get_running_loop()
+    endings: list[asyncio.Future[None]] = []
+
+    def end_child(number: int) -> None:
+        from drillyard.system.process_tree import end_process_tree
+
+        endings.append(loop.run_in_executor(None, end_process_tree, child.pid, known, number))
+
+    def on_signal(number: int) -> None:
+        # The terminal has sent its signal to the command too. An interactive program may choose to continue.
+        if not (number in KEYBOARD_SIGNALS and _is_in_foreground()):
+            end_child(number)
+
+    for number in (*KEYBOARD_SIGNALS, signal.SIGTERM, signal.SIGHUP):
+        if signal.getsignal(number) is not signal.SIG_IGN:  # as under nohup
+            loop.add_signal_handler(number, on_signal, number)
+    try:
+        code = await asyncio.to_thread(child.wait)
+    except asyncio.CancelledError:  # by a signal that arrived just before the command started
+        end_child(signal.SIGTERM)
+        raise
+    finally:
+        await asyncio.gather(*endings)
+    return code if code >= 0 else SIGNAL_BASE - code
+
+
+def _is_in_foreground() -> bool:
+    """True if this process is in the foreground process group of a terminal."""
+    try:
+        with open("/dev/tty", "rb", buffering=0) as terminal:  # noqa: PTH123
+            return os.tcgetpgrp(terminal.fileno()) == os.getpgrp()
+    except OSError:
+        return False
