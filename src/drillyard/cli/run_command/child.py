@@ -48,18 +48,12 @@ def check_program(program: str, environment: Mapping[str, str]) -> None:
         raise CannotRun(program, errno.EACCES if exists else errno.ENOENT)
 
 
-async def run_child(words: Sequence[str], environment: Mapping[str, str], on_start: Callable[[int, str], None]) -> int:
-    """Run the command and return its exit code. `on_start` receives its PID and identity.
+async def run_child(words: Sequence[str], environment: Mapping[str, str], before_exec: Callable[[], None]) -> int:
+    """Run the command and return its exit code. `before_exec` is called in the command's new process.
 
     From here on, a signal ends the command instead of this process, so the command keeps its cluster while it shuts
     down, and nothing interrupts our own clean-up.
     """
-    try:
-        child = subprocess.Popen(words, env=environment, close_fds=False)  # noqa: ASYNC220 - no await until it is watched
-    except OSError as error:
-        raise CannotRun(words[0], error.errno or errno.ENOENT) from None
-    known = identity(child.pid) or "exited"
-    on_start(child.pid, known)
     loop = asyncio.get_running_loop()
     endings: list[asyncio.Future[None]] = []
 
@@ -76,6 +70,11 @@ async def run_child(words: Sequence[str], environment: Mapping[str, str], on_sta
     for number in (*KEYBOARD_SIGNALS, signal.SIGTERM, signal.SIGHUP):
         if signal.getsignal(number) is not signal.SIG_IGN:  # as under nohup
             loop.add_signal_handler(number, on_signal, number)
+    try:  # no `await` comes first, so the handlers cannot run before the child exists
+        child = subprocess.Popen(words, env=environment, close_fds=False, preexec_fn=before_exec)  # noqa: ASYNC220
+    except OSError as error:
+        raise CannotRun(words[0], error.errno or errno.ENOENT) from None
+    known = identity(child.pid) or "exited"
     try:
         code = await asyncio.to_thread(child.wait)
     except asyncio.CancelledError:  # by a signal that arrived just before the command started

@@ -26,11 +26,11 @@ async def run_on_cluster(
     """Run the command `words` on a healthy cluster. Raises `CannotRun`, `NotReady`, and the errors of `up`."""
     environment = base_environment()
     check_program(words[0], environment)
-    with watchdog(yard.home, name) as watch_command:
+    with watchdog(yard.home, name) as before_exec:
         async with lease_cluster(yard, name, options, keep) as lease:
             async with lease.cluster.environment() as variables, _chaos(lease.cluster, chaos) as log:
                 _announce(lease.cluster, variables["PD_ENDPOINTS"], log)
-                exit_code = await run_child(words, environment | variables, watch_command)
+                exit_code = await run_child(words, environment | variables, before_exec)
             exists = yard.exists(name)  # the command may have removed the cluster
             evidence = await _save_evidence(lease, log) if exit_code and exists else None
     return RunSummary(name, exit_code, log, evidence, lease.down_report, exists and not lease.stops_cluster)

@@ -2,7 +2,7 @@
 
 Usage: `python -P -m drillyard.cli.run_command.watchdog HOME CLUSTER`
 
-`run` holds the other end of stdin. It writes the command's PID and identity on one line, and DONE when it has cleaned
+`run` holds the other end of stdin. A line with the command's PID arrives there, and then DONE once `run` has cleaned
 up by itself. The keeper would stop local members without this process, but their data, containers and the command
 would remain. The API is imported only if there is something to clean up, so that the watchdog does not slow the start.
 """
@@ -18,14 +18,19 @@ import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
+from drillyard.system.processes import identity
+
 DONE = "done"
 REMOVAL_TIMEOUT_S = 60.0
 RETRY_S = 0.2
 
 
 @contextlib.contextmanager
-def watchdog(home: Path, cluster: str) -> Iterator[Callable[[int, str], None]]:
-    """Run a watchdog during the block. Yields a function that tells it the command's PID and identity."""
+def watchdog(home: Path, cluster: str) -> Iterator[Callable[[], None]]:
+    """Run a watchdog during the block.
+
+    Yields a function for the command's process to call before exec, so that the command is never unwatched.
+    """
     process = subprocess.Popen(
         [sys.executable, "-P", "-m", __name__, str(home), cluster],
         stdin=subprocess.PIPE,
@@ -34,27 +39,28 @@ def watchdog(home: Path, cluster: str) -> Iterator[Callable[[int, str], None]]:
         start_new_session=True,
     )
 
-    def watch_command(pid: int, known: str) -> None:
+    def watch_this_process() -> None:
         assert process.stdin is not None
         with contextlib.suppress(BrokenPipeError):
-            os.write(process.stdin.fileno(), f"{pid} {known}\n".encode())
+            os.write(process.stdin.fileno(), b"%d\n" % os.getpid())
 
     try:
-        yield watch_command
+        yield watch_this_process
     finally:
         process.communicate(f"{DONE}\n".encode())
 
 
 def main(home: Path, cluster: str) -> None:
-    command: list[str] = []
+    pid, known = 0, None
     for line in sys.stdin:
         if line.strip() == DONE:
             return
-        command = line.split()
-    if command:
+        pid = int(line)
+        known = identity(pid)
+    if known is not None:
         from drillyard.system.process_tree import end_process_tree
 
-        end_process_tree(int(command[0]), command[1], signal.SIGTERM)
+        end_process_tree(pid, known, signal.SIGTERM)
     _remove_cluster(home, cluster)
 
 
