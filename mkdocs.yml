@@ -63,6 +63,7 @@ nav:
       - Practise being on call: getting-started/practise-on-call.md
       - Concepts and glossary: getting-started/concepts.md
   - How-to guides:
+      - Give any tests a cluster: guides/run-any-tests.md
       - Connect a client: guides/connect-clients.md
       - Inject faults: guides/inject-faults.md
       - Use the dashboard: guides/dashboard.md
@@ -71,8 +72,10 @@ nav:
       - Compare agents: guides/compare-agents.md
       - Run on-call shifts: guides/shifts.md
       - Configure the topology: guides/topology.md
+      - Run real servers: guides/real-servers.md
       - Run on Docker Compose: guides/docker-compose.md
       - Run on Kubernetes: guides/kubernetes.md
+      - Run in GitHub Actions: guides/github-actions.md
       - Attach an existing cluster: guides/attach.md
       - Monitor a cluster: guides/monitoring.md
       - Troubleshooting: guides/troubleshooting.md

@@ -1,4 +1,5 @@
-# The gate on every push and pull request; all other lanes and the vendor's images every night.
+# The gate and the action's self-test on every push and pull request.
+# All other lanes and the vendor's images every night.
 name: CI
 
 on:
@@ -40,6 +41,37 @@ jobs:
           go-version: "1.26"
           cache-dependency-path: scripts/build-real-pd
       - run: .ci/run
+
+  action:
+    strategy:
+      fail-fast: false
+      matrix:
+        os: [ubuntu-24.04, macos-15]
+    runs-on: ${{ matrix.os }}
+    timeout-minutes: 10
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - id: cluster
+        uses: ./
+        with:
+          tikv: 4
+      - name: Use the cluster
+        env:
+          ENDPOINTS_OUTPUT: ${{ steps.cluster.outputs.pd-endpoints }}
+        run: |
+          test "$PD_ENDPOINTS" = "$ENDPOINTS_OUTPUT"
+          test "$(curl -fsS "$PD_URL/pd/api/v1/stores" | grep -c '"state_name": "Up"')" = 4
+          drillyard put greeting hello
+          drillyard verify
+      - if: failure()
+        run: drillyard diagnose
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: evidence-${{ matrix.os }}
+          path: ${{ steps.cluster.outputs.evidence }}
 
   full:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
