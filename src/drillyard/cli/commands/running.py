@@ -41,7 +41,7 @@ CHAOS = HelpSection(
     cls=DocumentedCommand,
     context_settings={"allow_interspersed_args": False},
     sections=lambda: [ENVIRONMENT, CHAOS],
-    examples=["run -- go test ./...", "run --chaos -- cargo test", "run --version v8.5.5 -- ./failover.sh"],
+    examples=["run -- go test ./... -v", "run --chaos -- cargo test", "run --version v8.5.5 -- ./failover.sh"],
 )
 @click.argument("words", metavar="-- COMMAND [ARGUMENT ...]", nargs=-1, type=click.UNPROCESSED)
 @new_name_option
