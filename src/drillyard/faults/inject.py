@@ -58,6 +58,10 @@ class NoSuchFault(Misuse):
     """The cluster has no fault with the given ID."""
 
 
+class HealedEarly(FaultFailed):
+    """Another command healed the fault before its effect was measured."""
+
+
 async def add(cluster: ClusterAccess, fault: Fault, *, is_kept: bool = False, force: bool = False) -> InjectedFault:
     """Inject a fault and wait until its effect is measured or the measurement times out (see `has_effect`).
 
@@ -96,11 +100,9 @@ async def add(cluster: ClusterAccess, fault: Fault, *, is_kept: bool = False, fo
             ledger.request_undo(number, UndoneBy.HEAL)
             await run_shielded(_wait_until_undone(scope, ledger, number))
             raise
-        why = next(
-            (note for _, _, _, note in ledger.state_changes(number) if note),
-            "the fault was healed before it took effect",
-        )
-        raise FaultFailed(
+        failure = next((note for _, _, _, note in ledger.state_changes(number) if note), None)
+        why = failure or "the fault was healed before it took effect"
+        raise (FaultFailed if failure else HealedEarly)(
             f"{fault.kind} on {fault.target} could not be injected: {why}", "any partial changes have been undone"
         )
 

@@ -13,8 +13,8 @@ from dataclasses import dataclass, field, replace
 
 from drillyard.access import REQUEST_TIMEOUT_S, ClusterAccess
 from drillyard.errors import Misuse, NotServed, RuntimeRefusal
-from drillyard.faults.fault import Fault, FaultRefused
-from drillyard.faults.inject import list_active_faults, temporary_fault
+from drillyard.faults.fault import Fault
+from drillyard.faults.inject import HealedEarly, list_active_faults, temporary_fault
 from drillyard.faults.series import ChaosPlan, fault_series, supported_kinds
 from drillyard.health.survivability import Survivability, compute_survivability
 from drillyard.model.deployment import format_name_option
@@ -45,7 +45,7 @@ class ChaosLog:
     """The settings of `Cluster.chaos`, and the faults that it has injected so far.
 
     The same `seed`, `kinds` and `interval_s` repeat the series on the same `members`, which are those that may fail.
-    `problem` says why the next fault is overdue or why the series stopped, and is otherwise empty.
+    `problem` says why the next fault is overdue or the last one is not healed yet, and is otherwise empty.
     """
 
     seed: int
@@ -68,6 +68,11 @@ async def run_chaos(cluster: ClusterAccess, plan: ChaosPlan) -> AsyncIterator[Ch
     injecting = asyncio.create_task(_inject_series(cluster, plan, log))
     try:
         yield log
+    except Exception as error:
+        faults = ", ".join(f"{fault.kind} {fault.member}" for fault in log.faults) or "no fault"
+        settings = f"seed={log.seed}, kinds={','.join(log.kinds)!r}, interval_s={log.interval_s:g}"
+        error.add_note(f"drillyard: chaos({settings}) had injected {faults}")
+        raise
     finally:
         injecting.cancel()
         await run_shielded(asyncio.wait([injecting]))
@@ -101,15 +106,26 @@ async def _failure_tolerance(cluster: ClusterAccess) -> Survivability:
 
 async def _inject_series(cluster: ClusterAccess, plan: ChaosPlan, log: ChaosLog) -> None:
     previous_start = log.started_at
+    for delay_s, fault in fault_series(plan, log.members):
+        await asyncio.sleep(previous_start + delay_s - cluster.clock.now())
+        while reason := await _inject_if_safe(cluster, fault, log):
+            log.problem = f"the next fault ({fault.kind} {fault.target}) was held back: {reason}"
+            await asyncio.sleep(RECOVERY_POLL_S)
+        previous_start = log.faults[-1].started_at
+
+
+async def _inject_if_safe(cluster: ClusterAccess, fault: Fault, log: ChaosLog) -> str:
+    """Return an empty string after the fault is over, or else the reason to try again.
+
+    No error ends the series, because the program under test may itself stop, reset or restart the cluster.
+    """
     try:
-        for delay_s, fault in fault_series(plan, log.members):
-            await asyncio.sleep(previous_start + delay_s - cluster.clock.now())
-            while reason := await _reason_to_wait(cluster, log) or await _inject(cluster, fault, log):
-                log.problem = f"the next fault ({fault.kind} {fault.target}) was held back: {reason}"
-                await asyncio.sleep(RECOVERY_POLL_S)
-            previous_start = log.faults[-1].started_at
+        if reason := await _reason_to_wait(cluster, log):
+            return reason
+        await _inject(cluster, fault, log)
     except RuntimeRefusal as error:
-        log.problem = f"the series stopped: {error}"
+        return error.problem
+    return ""
 
 
 async def _reason_to_wait(cluster: ClusterAccess, log: ChaosLog) -> str:
@@ -128,8 +144,8 @@ async def _reason_to_wait(cluster: ClusterAccess, log: ChaosLog) -> str:
     return ""
 
 
-async def _inject(cluster: ClusterAccess, fault: Fault, log: ChaosLog) -> str:
-    """Inject one fault and wait until it is healed. If it is refused, return the reason."""
+async def _inject(cluster: ClusterAccess, fault: Fault, log: ChaosLog) -> None:
+    """Inject one fault and wait until it is healed. Raises `RuntimeRefusal` if it could not be injected."""
     # Logged first, because the block may end while the effect is still being measured.
     entry = ChaosFault(fault.kind, fault.target, cluster.clock.now())
     log.faults.append(entry)
@@ -141,11 +157,10 @@ async def _inject(cluster: ClusterAccess, fault: Fault, log: ChaosLog) -> str:
             entry.started_at, entry.effect = injected.since or entry.started_at, injected.effect
             await asyncio.sleep(entry.started_at + (fault.for_s or 0.0) - cluster.clock.now())
     except RuntimeRefusal as error:
-        if not is_injected:
+        if not (is_injected or isinstance(error, HealedEarly)):
             log.faults.pop()
-        if not isinstance(error, FaultRefused):
             raise
-        return error.problem
+        if is_injected:  # the guard keeps trying to heal it, and the next fault waits for that
+            log.problem = error.problem
     finally:
         entry.ended_at = cluster.clock.now()
-    return ""

@@ -7,7 +7,7 @@ import pytest
 
 from drillyard.errors import Misuse
 from drillyard.faults.fault import Fault
-from drillyard.faults.inject import add, heal, list_active_faults
+from drillyard.faults.inject import add, heal, heal_all, list_active_faults
 from drillyard.faults.series import CHAOS_KINDS, ChaosPlan, fault_series
 from drillyard.model.deployment import Operation
 from drillyard.model.topology import Topology
@@ -82,6 +82,33 @@ def test_a_role_without_a_spare_member_is_left_alone(virtual_cluster, pd, tikv, 
         assert not any(name.startswith(spared) for name in [*log.members, *(fault.member for fault in log.faults)])
 
     virtual_cluster(steps, Topology.of(pd, tikv))
+
+
+def test_the_series_goes_on_after_a_fault_was_healed_early(virtual_cluster):
+    """`reset` heals all faults, also one whose effect is still being measured."""
+
+    async def steps(cluster):
+        async with run_chaos(cluster, ChaosPlan(1, ("cut",), 4.0)) as log:
+            await until_async(lambda: list_active_faults(cluster.scope, cluster.name))
+            await heal_all(cluster)
+            await until_async(lambda: len(log.faults) == 2 and log.faults[1].effect, lambda: str(log))
+        assert not log.faults[0].effect
+        assert log.faults[0].member != log.faults[1].member
+
+    virtual_cluster(steps)
+
+
+def test_a_failed_test_is_told_how_to_repeat_the_series(virtual_cluster):
+    async def fail_under_chaos(cluster):
+        async with run_chaos(cluster, ChaosPlan(1, ("pause",), 4.0)) as log:
+            await until_async(lambda: log.faults)
+            raise KeyError
+
+    async def steps(cluster):
+        with pytest.raises(KeyError, match=r"chaos\(seed=1, kinds='pause', interval_s=4\) had injected pause \w+"):
+            await fail_under_chaos(cluster)
+
+    virtual_cluster(steps)
 
 
 def test_a_cluster_without_redundancy_is_refused(virtual_cluster):
