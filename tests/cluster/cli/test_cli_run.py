@@ -176,6 +176,30 @@ def test_a_signal_ends_the_command_and_its_children(drillyard, number):
     assert len(bundles(drillyard)) == 1
 
 
+@pytest.mark.parametrize("kill", [os.kill, os.killpg], ids=["process", "group"])
+def test_the_command_gets_a_signal_once(drillyard, kill):
+    script = """
+import signal, sys
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+print(flush=True)
+signal.sigwait([signal.SIGTERM])
+import time; time.sleep(2)
+sys.exit(42 if signal.sigpending() else 41)
+"""
+    with start_detached(drillyard, *SMALL, "--", sys.executable, "-c", script) as run:
+        run.stdout.readline()
+        kill(run.pid, signal.SIGTERM)
+        assert run.wait(PATIENCE_S) == 41
+
+
+def test_the_cluster_of_another_run_is_refused_except_inside_it(drillyard):
+    script = "drillyard run -n first -- true && env -u DRILLYARD_CLUSTER drillyard run -n first -- true"
+    ran = drillyard("run", *SMALL, "--name", "first", "--", "sh", "-c", script)
+    assert ran.code == 3
+    assert ran.err.count("cluster first is healthy") == 2
+    assert "belongs to another program" in ran.err
+
+
 def test_a_command_that_ignores_sigterm_is_killed(drillyard):
     with start_detached(drillyard, *SMALL, "--", "sh", "-c", "trap '' TERM; echo; sleep 100") as run:
         run.stdout.readline()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
 import os
 import shutil
@@ -11,11 +12,14 @@ import subprocess
 import sysconfig
 from collections.abc import Callable, Mapping, Sequence
 
+from drillyard.cli.run_command.group_signals import GroupSignalWitness
 from drillyard.errors import DrillyardError
 from drillyard.system.processes import identity
 
 NOT_EXECUTABLE, NOT_FOUND, SIGNAL_BASE = 126, 127, 128  # the exit codes of a POSIX shell
 KEYBOARD_SIGNALS = (signal.SIGINT, signal.SIGQUIT)
+HANDLED_SIGNALS = (*KEYBOARD_SIGNALS, signal.SIGTERM, signal.SIGHUP)
+NO_SIGNAL = 0  # `kill` delivers nothing for this number
 
 
 class CannotRun(DrillyardError):
@@ -56,6 +60,7 @@ async def run_child(words: Sequence[str], environment: Mapping[str, str], before
     """
     loop = asyncio.get_running_loop()
     endings: list[asyncio.Future[None]] = []
+    witness = GroupSignalWitness()
 
     def end_child(number: int) -> None:
         from drillyard.system.process_tree import end_process_tree
@@ -63,32 +68,30 @@ async def run_child(words: Sequence[str], environment: Mapping[str, str], before
         endings.append(loop.run_in_executor(None, end_process_tree, child.pid, known, number))
 
     def on_signal(number: int) -> None:
-        # The terminal has sent its signal to the command too. An interactive program may choose to continue.
-        if not (number in KEYBOARD_SIGNALS and _is_in_foreground()):
+        if child.returncode is not None:
+            return
+        if not witness.has_also_reached(child.pid):
             end_child(number)
+        elif number not in KEYBOARD_SIGNALS:  # after Ctrl-C, an interactive program may choose to continue
+            end_child(NO_SIGNAL)  # many programs skip their clean-up on a second signal
 
-    for number in (*KEYBOARD_SIGNALS, signal.SIGTERM, signal.SIGHUP):
-        if signal.getsignal(number) is not signal.SIG_IGN:  # as under nohup
-            loop.add_signal_handler(number, on_signal, number)
-    try:  # no `await` comes first, so the handlers cannot run before the child exists
-        child = subprocess.Popen(words, env=environment, close_fds=False, preexec_fn=before_exec)  # noqa: ASYNC220
-    except OSError as error:
-        raise CannotRun(words[0], error.errno or errno.ENOENT) from None
-    known = identity(child.pid) or "exited"
-    try:
-        code = await asyncio.to_thread(child.wait)
-    except asyncio.CancelledError:  # by a signal that arrived just before the command started
-        end_child(signal.SIGTERM)
-        raise
-    finally:
-        await asyncio.gather(*endings)
+    numbers = [number for number in HANDLED_SIGNALS if signal.getsignal(number) is not signal.SIG_IGN]  # as under nohup
+    for number in numbers:
+        loop.add_signal_handler(number, on_signal, number)
+    with contextlib.closing(witness):
+        try:  # no `await` comes first, so the handlers cannot run before the child exists
+            child = subprocess.Popen(words, env=environment, close_fds=False, preexec_fn=before_exec)  # noqa: ASYNC220
+        except OSError as error:
+            for number in numbers:
+                loop.remove_signal_handler(number)
+            raise CannotRun(words[0], error.errno or errno.ENOENT) from None
+        known = identity(child.pid) or "exited"
+        try:
+            code = await asyncio.to_thread(child.wait)
+        except asyncio.CancelledError:  # by a signal that arrived just before the command started
+            end_child(signal.SIGTERM)
+            await asyncio.to_thread(child.wait)
+            raise
+        finally:
+            await asyncio.gather(*endings)
     return code if code >= 0 else SIGNAL_BASE - code
-
-
-def _is_in_foreground() -> bool:
-    """True if this process is in the foreground process group of a terminal."""
-    try:
-        with open("/dev/tty", "rb", buffering=0) as terminal:  # noqa: PTH123
-            return os.tcgetpgrp(terminal.fileno()) == os.getpgrp()
-    except OSError:
-        return False

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
@@ -11,9 +12,12 @@ from drillyard.api.context import ClusterLease, lease_cluster
 from drillyard.cli.run_command.child import base_environment, check_program, run_child
 from drillyard.cli.run_command.summary import RunSummary, chaos_lines, chaos_options
 from drillyard.cli.run_command.watchdog import watchdog
-from drillyard.errors import EvidenceLost, RuntimeRefusal
+from drillyard.errors import Busy, EvidenceLost, RuntimeRefusal
 from drillyard.health.report import SavedEvidence
 from drillyard.output import console
+from drillyard.runtimes import owners
+from drillyard.runtimes.home import Home
+from drillyard.system.locks import is_held
 
 if TYPE_CHECKING:
     from drillyard.faults.series import ChaosPlan
@@ -26,6 +30,7 @@ async def run_on_cluster(
     """Run the command `words` on a healthy cluster. Raises `CannotRun`, `NotReady`, and the errors of `up`."""
     environment = base_environment()
     check_program(words[0], environment)
+    _check_not_borrowed(yard, name)
     with watchdog(yard.home, name) as before_exec:
         async with lease_cluster(yard, name, options, keep) as lease:
             async with lease.cluster.environment() as variables, _chaos(lease.cluster, chaos) as log:
@@ -34,6 +39,12 @@ async def run_on_cluster(
             exists = yard.exists(name)  # the command may have removed the cluster
             evidence = await _save_evidence(lease, log) if exit_code and exists else None
     return RunSummary(name, exit_code, log, evidence, lease.down_report, exists and not lease.stops_cluster)
+
+
+def _check_not_borrowed(yard: Yard, name: str) -> None:
+    """Refuse another program's temporary cluster, which could vanish at any time, unless we run inside that program."""
+    if is_held(Home(yard.home).directory(name) / owners.FILE) and name != os.environ.get("DRILLYARD_CLUSTER"):
+        raise Busy(f"cluster {name!r} belongs to another program", "use another name, or omit --name")
 
 
 def _chaos(cluster: Cluster, plan: ChaosPlan | None) -> contextlib.AbstractAsyncContextManager[ChaosLog | None]:
