@@ -59,6 +59,14 @@ def _keys_of(table: type[_Table]) -> list[str]:
 _MEMBER_TABLES: dict[str, type[_Table]] = {"pd": _PdTable, "tikv": _TikvTable}
 _TOP_LEVEL_KEYS = frozenset(_keys_of(_TopologyFile))
 _MEMBER_KEYS = frozenset(key for table in _MEMBER_TABLES.values() for key in _keys_of(table))
+# The larger sections of each server's configuration. The other server has no section of the same name.
+_SECTIONS = {
+    "pd": ("schedule", "replication", "replication-mode", "pd-server", "label-property"),
+    "tikv": (
+        *("server", "storage", "raftstore", "rocksdb", "raftdb", "raft-engine", "readpool", "coprocessor"),
+        *("pessimistic-txn", "gc", "split", "resolved-ts", "quota", "cdc", "import", "backup"),
+    ),
+}
 
 
 def parse_topology(text: str, source: str = "topology file", usual: Profile = Profile.LAPTOP) -> Topology:
@@ -100,7 +108,18 @@ def _find_misplaced_keys(value: object, path: KeyPath = ()) -> Iterator[KeyPath]
                 yield from _find_misplaced_keys(item, (*path, key))
 
 
+def _server_of_misplaced_setting(path: KeyPath) -> str | None:
+    """Return the role that a setting is for, if it is among the settings of the other role."""
+    match path:
+        case ("pd-config" | "tikv-config" as table, str(key)) | ("pd" | "tikv" as table, int(), "config", str(key)):
+            other = "tikv" if str(table).startswith("pd") else "pd"
+            return other if key.partition(".")[0] in _SECTIONS[other] else None
+    return None
+
+
 def _is_misplaced(key: str, value: object, table: KeyPath) -> bool:
+    if _server_of_misplaced_setting((*table, key)):
+        return True
     if key not in _TOP_LEVEL_KEYS | _MEMBER_KEYS:
         return False
     match table:
@@ -118,6 +137,8 @@ def _is_misplaced(key: str, value: object, table: KeyPath) -> bool:
 
 def _describe_misplaced_key(path: KeyPath, line: int) -> TopologyProblem:
     key, places = path[-1], []
+    if role := _server_of_misplaced_setting(path):
+        places.append(f"below [{role}-config]")
     if key in _TOP_LEVEL_KEYS:
         places.append("above the file's first [table] line")
     if headers := [f"[[{role}]]" for role, table in _MEMBER_TABLES.items() if key in _keys_of(table)]:

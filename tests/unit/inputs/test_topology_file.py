@@ -108,6 +108,20 @@ def test_a_key_below_the_wrong_table_is_rejected(tables: list[str], lines: list[
                 parse_topology(f"{table}\n{line}\n")
 
 
+@pytest.mark.parametrize(
+    ("text", "table"),
+    [
+        ("[pd-config]\nraftstore.capacity = '1GB'", "tikv-config"),
+        ("[pd-config]\n'storage.api-version' = 2", "tikv-config"),
+        ("[tikv-config.replication]\nmax-replicas = 5", "pd-config"),
+        ("[[tikv]]\nname = 'a'\nconfig.schedule.leader-schedule-limit = 1", "pd-config"),
+    ],
+)
+def test_a_setting_of_the_other_server_is_refused(text: str, table: str) -> None:
+    with pytest.raises(TopologyError, match=rf"misplaced key: line \d is .* below \[{table}\]"):
+        parse_topology(text)
+
+
 def test_the_error_says_where_a_misplaced_key_belongs() -> None:
     with pytest.raises(TopologyError) as caught:
         parse_topology("[pd-config]\nreplication.max-replicas = 5\n\ntikv = 5\npeer-port = 4001\n")
