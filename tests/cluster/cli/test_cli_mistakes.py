@@ -24,6 +24,7 @@ from tests.support.shell import Shell
         ("fault latency tikv1", "did you mean `drillyard fault add latency tikv1`?"),
         ("fault add latncy tikv1", "did you mean latency?"),
         ("act evict-leader", "did you mean evict-leaders?"),
+        ("act evict-leader tikv0", "did you mean evict-leaders?"),
         ("drill list --suite oncal", "did you mean oncall?"),
         ("render agent oncall", "did you mean on-call?"),
         ("drill run store-lost --operator 'python3 agent.py'", "'exec:python3 agent.py'"),

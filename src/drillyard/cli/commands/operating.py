@@ -124,6 +124,7 @@ def act(action: str | None, arguments: tuple[str, ...], **more: Any) -> int:
     from drillyard.actions.requests import ActionResult, Outcome, Policy, Request
     from drillyard.actions.table import action_named, actions
     from drillyard.cli import exit_codes
+    from drillyard.errors import Misuse
     from drillyard.output import console
 
     command, yard = begin_command("act", more["as_json"])
@@ -133,7 +134,14 @@ def act(action: str | None, arguments: tuple[str, ...], **more: Any) -> int:
             lambda: console.print_line("\n".join(_format_action_list(actions()))),
             actions=sorted(actions()),
         )
-    given = dict(map(parse_name_value, arguments))
+    try:
+        given = dict(map(parse_name_value, arguments))
+    except click.UsageError:
+        try:
+            action_named(action)  # a mistyped action comes first on the line, so report it first
+        except Misuse as error:
+            return command.report_error(exit_codes.BAD_INPUT, "bad-input", error)
+        raise
 
     def warn_about_load(request: Request) -> None:
         if request.cost.load_warning:
