@@ -461,6 +461,6 @@ PLANTED = (
     Planted("PD leader starts by its clock", _leader_starts_by_its_clock, 0, STAMPS, CLOCKS),
     Planted("timestamps follow the clock back", _stamps_follow_the_clock_back, 1, STAMPS),
     Planted("timestamps without confirming leadership", _stamps_without_a_round, 24, STAMPS, DEPOSED),
-    Planted("PD durable as soon as written", _pd_durable_at_once, 15, PD_STATE, PD_POWER_CUTS),
+    Planted("PD durable as soon as written", _pd_durable_at_once, 7, PD_STATE, PD_POWER_CUTS),
     Planted("older heartbeat taken", _older_heartbeat_taken, 26, frozenset({"PD never goes back"})),
 )
