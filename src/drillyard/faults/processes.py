@@ -115,11 +115,9 @@ async def _pause(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
 
 
 async def _measure_pause(cluster: ClusterAccess, fault: Fault, undo: Undo) -> str:
-    return (
-        f"{cluster.process_control.describe_run(undo)} is suspended"
-        if _is_in_state(cluster, undo, RunState.PAUSED)
-        else ""
-    )
+    """Wait for the runtime's report too. The keeper notices a signal late, and refuses `resume` until it has."""
+    is_paused = _is_in_state(cluster, undo, RunState.PAUSED) and cluster.member(fault.target).paused
+    return f"{cluster.process_control.describe_run(undo)} is suspended" if is_paused else ""
 
 
 async def _resume_process(cluster: ClusterAccess, undo: Undo) -> None:

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from drillyard.access import OperationContext
+from drillyard.api import Operation, Yard
 from drillyard.errors import OtherRelease
 from drillyard.faults import guard_launcher, inject
 from drillyard.faults.fault import Fault, FaultFailed
@@ -28,6 +29,16 @@ def yard(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shell]:
         yield shell
     finally:
         shell.clear()
+
+
+def test_a_member_can_be_resumed_as_soon_as_its_pause_is_in_effect(yard: Shell) -> None:
+    async def steps() -> None:
+        cluster = Yard(yard.home).cluster("a")
+        async with cluster.fault("pause", "tikv0", force=True):
+            assert (await cluster.operate(Operation.RESUME, "tikv0")).state == "running"
+
+    asyncio.run(steps())
+    until(lambda: not guard_launcher.is_guard_running(yard.home))
 
 
 def test_guard_of_an_unknown_release_blocks_injection(yard: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
