@@ -42,7 +42,9 @@ def all_benchmarks(soak_minutes: float = 60.0) -> tuple[Bench, ...]:
     return (
         Bench("commands", "run time of --help, status and other commands", lifecycle.measure_commands, rounds=1),
         Bench("start", "cluster startup and shutdown time", lifecycle.measure_startup, rounds=20),
-        Bench("run", "run time of `run -- true`, beside `up` and `down`", lifecycle.measure_run, rounds=10),
+        Bench(
+            "run", "run time of `run -- true`, beside `up` and `down`", lifecycle.measure_run, rounds=10, is_usual=False
+        ),
         Bench("forks", "startup cost with and without forking the members", lifecycle.measure_forking, is_usual=False),
         Bench("memory", "memory use of idle members", lifecycle.measure_idle_memory),
         Bench("failover", "recovery time after a leader is killed", failover.measure),

@@ -42,7 +42,7 @@ NOT_MEASURED = "Not measured yet."
 Row = Mapping[str, Any]
 SavedResults = Mapping[str, Mapping[str, Any]]
 
-LIFECYCLE = ("up", "lag", "stop", "run", "run-ratio", "help", "status", "fresh", "reset")
+LIFECYCLE = ("up", "lag", "stop", "help", "status", "fresh", "reset")
 FAILOVER = ("store-lost", "pd-lost", "detected")
 MEMORY = ("rss-idle", "pss-idle", "pss-after")
 THROUGHPUT = ("puts-unary", "gets-unary", "puts-batch", "gets-batch")
@@ -58,6 +58,7 @@ SCANS_AND_TRANSACTIONS = tuple(
 SIMULATION = ("simulation-three-stores", "simulation-all-cores", "simulation", "checker", "checker-troubled", "bank")
 TABLES: Mapping[str, tuple[str, ...]] = {
     "life": LIFECYCLE,
+    "run": ("run", "run-ratio"),
     "loss": FAILOVER,
     "memory": MEMORY,
     "calls": (*THROUGHPUT, *LATENCY),
