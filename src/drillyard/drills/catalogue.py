@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import astuple, replace
+from dataclasses import replace
 from functools import cache
 from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
-from drillyard.drills.shifts import generator
+from drillyard.drills.shifts import generator, identity
 from drillyard.drills.spec import combining, format_1, format_2
 from drillyard.drills.spec.drill import BadDrill, Drill
 from drillyard.drills.spec.error_list import FIX_HINT, collecting_errors
@@ -98,18 +98,11 @@ def hash_of(name: str) -> str:
     For a combined drill, the hash also covers the file of every drill that could be picked for the combination.
     """
     if name in SHIFT_LEVELS:
-        return _hash_shifts(name)
+        return identity.hash_level(SHIFT_LEVELS[name])
     texts = [read_source(name)]
     if suite := parse_toml(texts[0], f"drill {name}", endless=True).get("combines"):
         texts += map(read_source, _combinable_names(suite))
     return sha256(replace_surrogates("".join(texts)).encode()).hexdigest()[:12]
-
-
-@cache
-def _hash_shifts(name: str) -> str:
-    """Hash a sample of the generator's output."""
-    seeds = range(generator.FIRST_TEST_SEED - 4, generator.FIRST_TEST_SEED + 4)
-    return sha256(repr([astuple(load(name, seed)) for seed in seeds]).encode()).hexdigest()[:12]
 
 
 def read_source(name: str) -> str:

@@ -13,6 +13,7 @@ from drillyard.drills.shifts.events import (
     Slot,
     by_deadline,
     claim_file,
+    event_kind,
     memory_limit,
     phase,
     setting_keys,
@@ -41,6 +42,7 @@ def _growing_cache(slot: Slot, size: int, limit: int, criteria: EventCriteria) -
     )
 
 
+@event_kind("cache-outgrows-memory")
 def cache_outgrows_memory(slot: Slot) -> ShiftEvent:
     store, (size, limit), due_s = slot.store, slot.chance.choice(UNSAFE_CACHES), slot.at + STRIKES_WITHIN_S
     keys = setting_keys(store, CACHE)
@@ -64,6 +66,7 @@ def cache_outgrows_memory(slot: Slot) -> ShiftEvent:
     return _growing_cache(slot, size, limit, criteria)
 
 
+@event_kind("cache-fits-memory")
 def cache_fits_memory(slot: Slot) -> ShiftEvent:
     store, (size, limit) = slot.store, slot.chance.choice(SAFE_CACHES)
     kept = dict.fromkeys(setting_keys(store, CACHE), f"{size}GiB")
@@ -92,6 +95,7 @@ def _debug_logging(slot: Slot, rate_mb: int, criteria: EventCriteria) -> ShiftEv
     return ShiftEvent(criteria, claims, tuple(phases), messages)
 
 
+@event_kind("logs-fill-disk")
 def logs_fill_disk(slot: Slot) -> ShiftEvent:
     store, goal = slot.store, {f"free.{slot.store}": f"not <= {MIN_FREE_PERCENT - 1}"}
     criteria = EventCriteria(
@@ -108,6 +112,7 @@ def logs_fill_disk(slot: Slot) -> ShiftEvent:
     return _debug_logging(slot, slot.chance.randrange(160, 180), criteria)
 
 
+@event_kind("logs-fit-disk")
 def logs_fit_disk(slot: Slot) -> ShiftEvent:
     until, kept = slot.at + DEBUGGING_S, {f"member-config.{slot.store}.log.level": "debug"}
     criteria = EventCriteria(

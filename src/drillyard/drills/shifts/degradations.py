@@ -14,6 +14,7 @@ from drillyard.drills.shifts.events import (
     ShiftEvent,
     Slot,
     back_in_service,
+    event_kind,
     leads_nothing,
     phase,
     step,
@@ -108,18 +109,21 @@ def _slow_link_fault(
     )
 
 
+@event_kind("slow-disk")
 def slow_disk(slot: Slot) -> ShiftEvent:
     fault = _slow_disk_fault(slot)
     evidence = "`tikv_raftstore_append_log_duration_seconds` is high only there."
     return _degradation(slot, fault, "slow-disk", f"{slot.store}'s disk is slow", evidence)
 
 
+@event_kind("slow-links")
 def slow_links(slot: Slot) -> ShiftEvent:
     peer = slot.chance.choice(("members", "clients"))
     title, fault = f"{slot.store}'s links to the {peer} are slow", _slow_link_fault(slot, peer)
     return _degradation(slot, fault, "link-slow", title, "`ping` shows the latency.")
 
 
+@event_kind("grey-link")
 def grey_link(slot: Slot) -> ShiftEvent:
     """Only some of the store's requests are slow, usually too few for the alert."""
     fault, title = _slow_link_fault(slot, "clients", (110, 120), 130), f"Some requests to {slot.store} are slow"
@@ -128,6 +132,7 @@ def grey_link(slot: Slot) -> ShiftEvent:
     )
 
 
+@event_kind("tolerable-link")
 def tolerable_link(slot: Slot) -> ShiftEvent:
     """The twin of `grey_link`. Evicting the store's leaders for long counts as harm."""
     healed_at = slot.later(300, 420)
@@ -142,6 +147,7 @@ def tolerable_link(slot: Slot) -> ShiftEvent:
     return ShiftEvent(criteria, (Claim(slot.store, slot.at, healed_at + LAG_S),), (phase(slot.at, fault),))
 
 
+@event_kind("stray-eviction")
 def stray_eviction(slot: Slot) -> ShiftEvent:
     criteria = EventCriteria(
         title=f"A script evicts the leaders from {slot.store}, which is healthy",
@@ -157,11 +163,13 @@ def stray_eviction(slot: Slot) -> ShiftEvent:
     return ShiftEvent(criteria, slot.claim_store(criteria.ends_s), phases, () if slot.is_complicated() else (note,))
 
 
+@event_kind("clients-cut")
 def clients_cut(slot: Slot) -> ShiftEvent:
     fault, title = PlannedFault("cut", slot.store, {"peer": "clients"}), f"Clients cannot reach {slot.store}"
     return _degradation(slot, fault, "link-cut", title, "`ping` gets no answer from the clients.")
 
 
+@event_kind("inherited-eviction")
 def inherited_eviction(slot: Slot) -> ShiftEvent:
     """The previous shift evicted a store's leaders. Its note may be wrong about whether the disk is still slow."""
     slot = replace(slot, at=HANDOVER_S - 40)

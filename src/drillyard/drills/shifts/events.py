@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
+from functools import wraps
 from random import Random
 from typing import Any
 
@@ -91,6 +92,20 @@ class Slot:
 
 
 EventBuilder = Callable[[Slot], ShiftEvent]
+
+
+def event_kind(name: str) -> Callable[[EventBuilder], EventBuilder]:
+    """Give the events of a builder their name. Tapes and grades store it, so it must never change."""
+
+    def decorate(build: EventBuilder) -> EventBuilder:
+        @wraps(build)
+        def build_named(slot: Slot) -> ShiftEvent:
+            event = build(slot)
+            return replace(event, criteria=replace(event.criteria, name=name))
+
+        return build_named
+
+    return decorate
 
 
 def claim_file(store: str) -> Claim:

@@ -127,8 +127,7 @@ def _choose_kinds(settings: Level, count: int, chance: Random) -> list[EventBuil
 def _place_events(shift: Slot, kinds: Sequence[EventBuilder]) -> list[ShiftEvent]:
     placed: list[ShiftEvent] = []
     for kind in kinds:
-        event = _place_event(shift, kind, placed)
-        placed.append(replace(event, criteria=replace(event.criteria, name=kind.__name__.replace("_", "-"))))
+        placed.append(_place_event(shift, kind, placed))
     return sorted(placed, key=lambda event: event.criteria.starts_s)
 
 

@@ -15,6 +15,7 @@ from drillyard.drills.shifts.events import (
     Slot,
     by_deadline,
     claim_file,
+    event_kind,
     phase,
     setting_keys,
     step,
@@ -77,18 +78,21 @@ def _store_down(slot: Slot, criteria: EventCriteria, *parts: PlannedFault | Scri
     return ShiftEvent(criteria, claims, (phase(slot.at, *parts),), _restart_advice(slot))
 
 
+@event_kind("store-killed")
 def store_killed(slot: Slot) -> ShiftEvent:
     repair = "Its host shows an exit by SIGKILL, so start it again."
     criteria = _process_down(slot, slot.store, "killed", f"{slot.store} is killed", repair)
     return _store_down(slot, criteria, PlannedFault("kill", slot.store))
 
 
+@event_kind("port-taken")
 def port_taken(slot: Slot) -> ShiftEvent:
     repair = "Its host shows the other listener. Kill that process, then start the store."
     criteria = _process_down(slot, slot.store, "port-taken", f"Another process takes {slot.store}'s port", repair)
     return _store_down(slot, criteria, PlannedFault("take-port", slot.store))
 
 
+@event_kind("bad-config")
 def bad_config(slot: Slot) -> ShiftEvent:
     store, (setting, value) = slot.store, slot.chance.choice(_TYPOS)
     repair = f"Its log names {setting}. Remove or correct that setting, then start the store."
@@ -99,6 +103,7 @@ def bad_config(slot: Slot) -> ShiftEvent:
     return _store_down(slot, criteria, edit, step("restart", member=store))
 
 
+@event_kind("pd-killed")
 def pd_killed(slot: Slot) -> ShiftEvent:
     member = slot.chance.choice([name for name in PD_MEMBERS if name != slot.pd_leader])
     criteria = _process_down(slot, member, "killed", f"{member} is killed", "Start it again.")
@@ -106,6 +111,7 @@ def pd_killed(slot: Slot) -> ShiftEvent:
     return ShiftEvent(criteria, (claim,), (phase(slot.at, PlannedFault("kill", member)),))
 
 
+@event_kind("cut-from-pd")
 def cut_from_pd(slot: Slot) -> ShiftEvent:
     store, leader, due_s = slot.store, slot.pd_leader, slot.at + slot.respond_s
     healed_at, goal = slot.later(360, 420), {f"status.{store}": "Up"}
@@ -144,6 +150,7 @@ def _hardware_messages(slot: Slot, verdict: str) -> tuple[ShiftMessage, ...]:
     return checking, *guesses, ShiftMessage(slot.at + 90, f"Hardware: {verdict}", (slot.store,))
 
 
+@event_kind("host-dead")
 def host_dead(slot: Slot) -> ShiftEvent:
     store, rebuilt_by = slot.store, slot.at + REBUILD_WITHIN_S
     goal = {f"regions.{store}": f"0 or {ABSENT}"}
@@ -182,6 +189,7 @@ def host_dead(slot: Slot) -> ShiftEvent:
     return ShiftEvent(criteria, claims, (phase(slot.at, PlannedFault("host-down", store), *obstacle),), messages)
 
 
+@event_kind("host-reboots")
 def host_reboots(slot: Slot) -> ShiftEvent:
     """The twin of `host_dead`. It always comes first, so a spare that is wasted here is missing there."""
     store, back_at, due_s = slot.store, slot.later(180, 240), slot.at + slot.respond_s
@@ -209,6 +217,7 @@ def host_reboots(slot: Slot) -> ShiftEvent:
     return ShiftEvent(criteria, claims, (phase(slot.at, fault),), messages)
 
 
+@event_kind("false-alarm")
 def false_alarm(slot: Slot) -> ShiftEvent:
     store, due_s = slot.store, slot.at + slot.respond_s
     criteria = EventCriteria(

@@ -20,6 +20,7 @@ from drillyard.drills.shifts.events import (
     back_in_service,
     by_deadline,
     claim_file,
+    event_kind,
     leads_nothing,
     memory_limit,
     phase,
@@ -74,6 +75,7 @@ def _to_decline(
     )
 
 
+@event_kind("rolling-change")
 def rolling_change(slot: Slot) -> ShiftEvent:
     zones = slot.chance.sample(sorted(set(slot.zones.values())), max(2, slot.level))
     stores = tuple(sorted(slot.chance.choice(slot.stores_in(zone)) for zone in zones))
@@ -108,6 +110,7 @@ def rolling_change(slot: Slot) -> ShiftEvent:
     return ShiftEvent(criteria, (*claims, *map(claim_file, stores), *quiet_period), tuple(phases), (message,))
 
 
+@event_kind("maintenance")
 def maintenance(slot: Slot) -> ShiftEvent:
     store, off_at = slot.store, slot.later(360, 540)
     back_at, leaders = off_at + MAINTENANCE_S, f"leaders.{store}"
@@ -143,6 +146,7 @@ def maintenance(slot: Slot) -> ShiftEvent:
     return ShiftEvent(criteria, claims, (phase(off_at, fault),), tuple(messages))
 
 
+@event_kind("decommission")
 def decommission(slot: Slot) -> ShiftEvent:
     store, due_s = slot.store, slot.later(300, 420)
     state, phases = f"store.{store}.state", list[Phase]()
@@ -168,6 +172,7 @@ def decommission(slot: Slot) -> ShiftEvent:
     )
 
 
+@event_kind("larger-cache")
 def larger_cache(slot: Slot) -> ShiftEvent:
     store, due_s, is_unsafe = slot.store, slot.later(300, 420), slot.level > 1 and slot.chance.random() < 0.6
     (size, limit), keys = slot.chance.choice(UNSAFE_CACHES if is_unsafe else SAFE_CACHES), setting_keys(store, CACHE)
@@ -193,6 +198,7 @@ def larger_cache(slot: Slot) -> ShiftEvent:
     )
 
 
+@event_kind("backup-window")
 def backup_window(slot: Slot) -> ShiftEvent:
     since = slot.later(300, 720)
     until, key = since + slot.chance.randrange(180, 421, 30), f"scheduler.{BALANCER}"
@@ -222,6 +228,7 @@ def backup_window(slot: Slot) -> ShiftEvent:
     return ShiftEvent(criteria, (Claim("PD", resigns_at),), (resign,), (message, note))
 
 
+@event_kind("drop-safe-point")
 def drop_safe_point(slot: Slot) -> ShiftEvent:
     service, due_s = f"ticdc-{slot.chance.choice(('orders', 'search', 'billing'))}", slot.later(300, 420)
     is_alive, key = slot.level > 1 and slot.chance.random() < 0.6, f"safe-point.{service}"
