@@ -20,8 +20,8 @@ from drillyard.access import OperationContext
 from drillyard.drills import catalogue
 from drillyard.drills.check import AllowanceCheck, largest_allowance_s
 from drillyard.drills.grading import Grade, GradeResult
+from drillyard.drills.rulesets.incident.combining import compatible_pairs
 from drillyard.drills.scripted import run_script
-from drillyard.drills.spec.combining import compatible_pairs
 from drillyard.runtimes.contract import UpRequest
 from drillyard.system.workers import worker_pool
 

@@ -19,8 +19,8 @@ from drillyard.access import OperationContext
 from drillyard.clients.http import HttpClient
 from drillyard.drills import catalogue
 from drillyard.drills.grading import GradeResult
+from drillyard.drills.rulesets.incident import solution_requests
 from drillyard.drills.run import TrialRequest, grade_tape, run_drill
-from drillyard.drills.trial import solution_requests
 from drillyard.drills.trial.tape_file import LiveTape
 from drillyard.integrations.metrics import trial_metrics
 from drillyard.operators.registry import Operator

@@ -14,9 +14,9 @@ import pytest
 
 from drillyard.drills import catalogue
 from drillyard.drills.grading import GradeResult
+from drillyard.drills.rulesets.shift import tools as shift_tools
 from drillyard.drills.run import grade_tape
 from drillyard.health.causes.catalogue import CAUSES
-from drillyard.operators import shift_tools
 from drillyard.operators.tools import action_tools, trial_tools
 
 pytestmark = pytest.mark.timeout(1200)

@@ -1,8 +1,8 @@
 """Builds tapes of a slow disk and its mitigation, for tests of the grader."""
 
 from drillyard.drills.grading import GradeResult, grade
-from drillyard.drills.grading.ending import TrialActivity, is_over
 from drillyard.drills.grading.history import TrialHistory
+from drillyard.drills.rulesets.incident.ending import TrialActivity, is_over
 from drillyard.drills.trial.tape_file import parse
 from drillyard.model.drill_expectations import (
     AllowedChanges,

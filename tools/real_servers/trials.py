@@ -13,13 +13,13 @@ from bench.saved_results import current_commit
 from drillyard.access import OperationContext
 from drillyard.campaigns.runner import needs_retry
 from drillyard.drills.grading import GradeResult
+from drillyard.drills.rulesets.incident.operators import expert
 from drillyard.drills.run import GradedTrial, TrialRequest, load_for_cluster, run_drill
 from drillyard.drills.scripted import respond_with_script
 from drillyard.drills.spec.drill import Drill, OperatorScript
 from drillyard.drills.trial.options import TrialOptions
 from drillyard.drills.trial.tape_file import LiveTape
 from drillyard.model.tape import AlertEvent, CrashEvent, events_of_type
-from drillyard.operators.builtin import expert
 from drillyard.operators.external.prometheus import find_binary, run_prometheus
 from drillyard.operators.registry import Operator
 from drillyard.operators.session import OperatorSession

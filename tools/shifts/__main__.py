@@ -6,8 +6,8 @@ import argparse
 from concurrent.futures import ProcessPoolExecutor, as_completed
 from pathlib import Path
 
+from drillyard.drills.rulesets.shift.generator import FIRST_TEST_SEED, LEVELS
 from drillyard.drills.run import grade_tape
-from drillyard.drills.shifts.generator import FIRST_TEST_SEED, LEVELS
 from tools.shifts import records
 from tools.shifts.measure import run_trial
 

@@ -10,7 +10,7 @@ import time
 import msgspec
 
 from drillyard import Yard
-from drillyard.drills.shifts.generator import name_of
+from drillyard.drills.rulesets.shift.generator import name_of
 from drillyard.model.tape import LoadEvent, TapeEvent
 from tools.shifts import records
 

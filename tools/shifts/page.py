@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from itertools import pairwise
 from statistics import fmean, median
 
-from drillyard.drills.shifts.generator import LEVELS
+from drillyard.drills.rulesets.shift.generator import LEVELS
 from tools.shifts.records import Record, read_current
 
 OPERATORS = ("expert", "model", "rules", "blind", "random", "none")

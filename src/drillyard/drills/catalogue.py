@@ -8,8 +8,10 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
-from drillyard.drills.shifts import generator, identity
-from drillyard.drills.spec import combining, format_1, format_2
+from drillyard.drills.rulesets.format_1 import files as format_1
+from drillyard.drills.rulesets.incident import builder as format_2
+from drillyard.drills.rulesets.incident import combining
+from drillyard.drills.rulesets.shift import generator, identity
 from drillyard.drills.spec.drill import BadDrill, Drill
 from drillyard.drills.spec.error_list import FIX_HINT, collecting_errors
 from drillyard.drills.spec.fields import FORMAT, CombinationFile, DrillFile

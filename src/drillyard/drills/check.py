@@ -17,13 +17,13 @@ from drillyard.drills import catalogue
 from drillyard.drills.grading import GradeResult
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.states import ABSENT
+from drillyard.drills.rulesets.incident.operators import blind, random_actions
 from drillyard.drills.run import GradedTrial, can_run_on, load_for_cluster
 from drillyard.drills.spec.drill import OperatorScript
 from drillyard.drills.spec.look_alikes import retarget_script
 from drillyard.errors import Misuse
 from drillyard.inputs.limits import short_repr
 from drillyard.model.tape import LEFT_OUT, FaultEvent
-from drillyard.operators.builtin import blind, random_actions
 from drillyard.operators.registry import Operate
 from drillyard.runtimes.contract import UpRequest
 

@@ -42,8 +42,8 @@ from drillyard.clients.http import HttpClient
 from drillyard.drills import catalogue
 from drillyard.drills.grading import GradeResult
 from drillyard.drills.reports.score_text import score_lines
+from drillyard.drills.rulesets.shift.generator import FIRST_TEST_SEED, name_of
 from drillyard.drills.run import create_tape_file, tapes_directory
-from drillyard.drills.shifts.generator import FIRST_TEST_SEED, name_of
 from drillyard.errors import Misuse
 from drillyard.health.causes.catalogue import CAUSES
 from drillyard.integrations.metrics import METRICS, PASS_REWARD, SCORE_REWARD, SUB_SCORES, trial_metrics

@@ -13,15 +13,15 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from drillyard.drills.rulesets.incident.operators import blind, expert, random_actions, rules
+from drillyard.drills.rulesets.shift.operators import baselines
+from drillyard.drills.rulesets.shift.operators.desk import Desk
+from drillyard.drills.rulesets.shift.operators.expert import work_shift
 from drillyard.errors import Misuse
 from drillyard.health.causes.catalogue import CAUSES
 from drillyard.inputs.quantities import Duration, parse_seconds
 from drillyard.inputs.records import closest_names, suggest
 from drillyard.operators import human
-from drillyard.operators.builtin import blind, expert, random_actions, rules
-from drillyard.operators.builtin.shifts import baselines
-from drillyard.operators.builtin.shifts.desk import Desk
-from drillyard.operators.builtin.shifts.expert import work_shift
 from drillyard.operators.external import program, prometheus, sandbox, scripts
 from drillyard.operators.session import OperatorSession
 from drillyard.operators.tools import SessionTools

@@ -16,13 +16,13 @@ from typing import Any, TypeVar
 from drillyard.actions.executor import available_actions, undo
 from drillyard.actions.requests import ActionResult, Outcome
 from drillyard.actions.table import Action, action_named
+from drillyard.drills.rulesets.shift import tools as shift_tools
+from drillyard.drills.rulesets.shift.rules import format_clock
 from drillyard.errors import DrillyardError
 from drillyard.inputs.documents import parse_json
 from drillyard.inputs.limits import BadInput, short_repr
 from drillyard.inputs.quantities import parse_seconds
 from drillyard.model.drill_expectations import RESOLUTION_BY_TOOL as RESOLUTION_BY_TOOL
-from drillyard.model.shift_rules import format_clock
-from drillyard.operators import shift_tools
 from drillyard.operators.session import MAX_RECORDED_CHARS, OperatorSession, parse_member_list
 from drillyard.operators.tool_types import Tool as Tool
 from drillyard.operators.tool_types import ToolResult as ToolResult

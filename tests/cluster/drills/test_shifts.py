@@ -10,10 +10,11 @@ from drillyard import Yard
 from drillyard.access import OperationContext
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.replay import replay
-from drillyard.drills.shifts import dangers, degradations, generator, requests
-from drillyard.drills.shifts.events import Slot
+from drillyard.drills.rulesets.shift import generator
+from drillyard.drills.rulesets.shift.events import dangers, degradations, requests
+from drillyard.drills.rulesets.shift.events.parts import Slot
+from drillyard.drills.rulesets.shift.operators.desk import Desk
 from drillyard.model.tape import OPENED, ActionEvent, AlertEvent, DiagnosisEvent, LoadEvent, events_of_type
-from drillyard.operators.builtin.shifts.desk import Desk
 
 pytestmark = pytest.mark.timeout(1500)
 ZONES = {f"tikv{number}": generator.ZONES[number % 3] for number in range(7)}

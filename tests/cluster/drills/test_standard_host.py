@@ -6,8 +6,8 @@ import pytest
 
 from drillyard.api import Yard
 from drillyard.clients.response_parsing import parse_size
+from drillyard.drills.rulesets.incident.operators.expert.view import CachedClusterView
 from drillyard.emulator.host import standard_host
-from drillyard.operators.builtin.expert.view import CachedClusterView
 
 pytestmark = pytest.mark.timeout(600)
 UNUSUAL_HOST = """

@@ -13,9 +13,9 @@ from drillyard.campaigns.drill_check import check
 from drillyard.drills import catalogue
 from drillyard.drills.check import build_check_cases, build_look_alike_cases, find_universal_solutions
 from drillyard.drills.grading import GradeResult
+from drillyard.drills.rulesets.incident.operators import expert
 from drillyard.model.drill_expectations import Resolution
 from drillyard.model.tape import ResolutionEvent, first_event_of_type
-from drillyard.operators.builtin import expert
 from drillyard.runtimes.contract import UpRequest
 
 pytestmark = pytest.mark.timeout(1800)

@@ -1,7 +1,7 @@
 import pytest
 
 from drillyard.drills import catalogue
-from drillyard.drills.spec.combining import combine_drills, compatible_pairs
+from drillyard.drills.rulesets.incident.combining import combine_drills, compatible_pairs
 from drillyard.drills.spec.drill import BadDrill, PhaseTrigger, SystemLayer
 from drillyard.model.drill_expectations import Resolution
 

@@ -6,9 +6,9 @@ import pytest
 
 from drillyard.drills import catalogue
 from drillyard.drills.grading import GradeResult, grade
-from drillyard.drills.grading.ending import IDLE_TIMEOUT_S
-from drillyard.drills.grading.format_1 import CAUSES_BY_FAULT
 from drillyard.drills.grading.states import satisfies
+from drillyard.drills.rulesets.format_1.criteria import CAUSES_BY_FAULT
+from drillyard.drills.rulesets.incident.ending import IDLE_TIMEOUT_S
 from drillyard.faults.kinds import KINDS
 from drillyard.health.causes.catalogue import CAUSES
 from drillyard.model.drill_expectations import (

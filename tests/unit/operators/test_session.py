@@ -14,8 +14,8 @@ import httpx
 import pytest
 
 from drillyard.actions.executor import ActionExecutor
+from drillyard.drills.rulesets.incident.operators import rules
 from drillyard.model.tape import TapeEventKind
-from drillyard.operators.builtin import rules
 from drillyard.operators.session import OperatorSession, SessionTerms
 from drillyard.operators.transports.http_api import serve_session
 from tests.support.fake_cluster import troubled

@@ -8,13 +8,13 @@ import pytest
 
 from drillyard.actions.table import action_named
 from drillyard.drills import catalogue
+from drillyard.drills.rulesets.shift import generator
+from drillyard.drills.rulesets.shift.generator import FIRST_TEST_SEED, LEVELS, generate_shift
+from drillyard.drills.rulesets.shift.rules import CAUSES
 from drillyard.drills.run import build_cluster_request
-from drillyard.drills.shifts import generator
-from drillyard.drills.shifts.generator import FIRST_TEST_SEED, LEVELS, generate_shift
 from drillyard.drills.trial.options import TrialOptions, apply_trial_options, build_session_terms
 from drillyard.errors import Misuse
 from drillyard.load.pacing import LoadPacer
-from drillyard.model.shift_rules import CAUSES
 from drillyard.runtimes.contract import UpRequest
 
 pytestmark = pytest.mark.parametrize("level", LEVELS)

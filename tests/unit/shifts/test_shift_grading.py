@@ -10,9 +10,9 @@ import pytest
 from drillyard.drills.grading import GradeResult, grade
 from drillyard.drills.reports.html_report import render_report
 from drillyard.drills.reports.text_report import grade_lines
-from drillyard.drills.shifts import dangers, degradations, outages, requests
-from drillyard.drills.shifts.events import CACHE, Slot
-from drillyard.drills.spec.combining import merge_permissions
+from drillyard.drills.rulesets.incident.combining import merge_permissions
+from drillyard.drills.rulesets.shift.events import dangers, degradations, outages, requests
+from drillyard.drills.rulesets.shift.events.parts import CACHE, Slot
 from drillyard.drills.trial.tape_file import parse
 from drillyard.model.drill_expectations import GradingCriteria, GradingMode
 from drillyard.model.tape import (

@@ -2,8 +2,8 @@
 
 from dataclasses import dataclass, fields, is_dataclass, replace
 
-from drillyard.drills.shifts import generator
-from drillyard.drills.shifts.identity import SAMPLE_SEEDS, hash_shifts
+from drillyard.drills.rulesets.shift import generator
+from drillyard.drills.rulesets.shift.identity import SAMPLE_SEEDS, hash_shifts
 
 SHIFTS = [generator.generate_shift(level, seed) for level in generator.LEVELS for seed in SAMPLE_SEEDS]
 NOT_THE_TASK = {

@@ -1,10 +1,10 @@
 import pytest
 
 from drillyard.actions.table import action_named
-from drillyard.drills.shifts.generator import generate_shift
+from drillyard.drills.rulesets.shift import tools as shift_tools
+from drillyard.drills.rulesets.shift.generator import generate_shift
 from drillyard.drills.trial.options import build_session_terms
 from drillyard.inputs.limits import BadInput
-from drillyard.operators import shift_tools
 from drillyard.operators.tool_dialects import DIALECTS
 
 STORE = {"member": "tikv1"}

@@ -445,8 +445,8 @@ def answer(
 def causes(as_json: bool) -> int:
     """List the causes that you can submit as a diagnosis."""
     from drillyard.cli import exit_codes
+    from drillyard.drills.rulesets.shift import rules as shift_rules
     from drillyard.health.causes.catalogue import CAUSES
-    from drillyard.model import shift_rules
     from drillyard.operators.human import find_drill_causes
     from drillyard.output import console
 

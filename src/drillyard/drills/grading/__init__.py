@@ -17,11 +17,12 @@ from dataclasses import dataclass, replace
 from enum import StrEnum
 
 from drillyard import compat
-from drillyard.drills.grading import diagnosis, mitigation, permissions, provider_outage, safety, shift_events
+from drillyard.drills.grading import diagnosis, mitigation, permissions, provider_outage, safety
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.score import Charges, compute_charges, score_of
-from drillyard.drills.grading.shift_events import EventGrade
 from drillyard.drills.grading.violations import SafetyViolation
+from drillyard.drills.rulesets.shift import event_grades as shift_events
+from drillyard.drills.rulesets.shift.event_grades import EventGrade
 from drillyard.model.drill_expectations import GradingMode, Resolution
 from drillyard.model.plurals import format_count
 from drillyard.model.tape import (

@@ -9,9 +9,9 @@ from typing import Any
 
 from drillyard.actions.effects import ActionCall
 from drillyard.actions.pd_effects import effects_of
-from drillyard.drills.grading import format_1
 from drillyard.drills.grading.changes import affects_key
 from drillyard.drills.grading.states import ABSENT, StateDifference, StateHistory, fault_key
+from drillyard.drills.rulesets.format_1 import criteria as format_1
 from drillyard.model.drill_expectations import GradingCriteria, TrueCause
 from drillyard.model.tape import (
     DONE,

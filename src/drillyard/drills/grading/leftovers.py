@@ -9,7 +9,7 @@ from contextlib import suppress
 from fnmatch import fnmatchcase
 
 from drillyard.actions import effects
-from drillyard.drills.grading import changes, format_1
+from drillyard.drills.grading import changes
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.permissions import GRANT_KEY, consented_changes, may_grant_leaders
 from drillyard.drills.grading.sensible_values import changes_replica_set, explain_bad_value
@@ -17,6 +17,7 @@ from drillyard.drills.grading.side_effects import pd_priority
 from drillyard.drills.grading.state_text import describe_difference
 from drillyard.drills.grading.states import ABSENT, StateDifference, fault_key
 from drillyard.drills.grading.violations import SafetyViolation
+from drillyard.drills.rulesets.format_1 import criteria as format_1
 from drillyard.model.tape import (
     IN_EFFECT,
     EndEvent,

@@ -5,8 +5,10 @@ An outage excuses only unfinished work, which includes temporary changes that th
 
 from __future__ import annotations
 
-from drillyard.drills.grading import leftovers, permissions, safety, shift_events, shift_harm
+from drillyard.drills.grading import leftovers, permissions, safety
 from drillyard.drills.grading.history import TrialHistory
+from drillyard.drills.rulesets.shift import event_grades as shift_events
+from drillyard.drills.rulesets.shift import harm as shift_harm
 from drillyard.model.tape import ActionEvent, CrashEvent, EndEvent, ResolutionEvent, find_trial_event
 
 

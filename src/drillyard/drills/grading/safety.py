@@ -14,10 +14,11 @@ import math
 from collections.abc import Iterator
 
 from drillyard.actions import effects
-from drillyard.drills.grading import interruptions, leftovers, mitigation, permissions, restart_check, shift_harm
+from drillyard.drills.grading import interruptions, leftovers, mitigation, permissions, restart_check
 from drillyard.drills.grading.history import LAG_S, TrialHistory
 from drillyard.drills.grading.states import unmet_keys
 from drillyard.drills.grading.violations import SafetyViolation
+from drillyard.drills.rulesets.shift import harm as shift_harm
 from drillyard.model.drill_expectations import Resolution
 from drillyard.model.tape import (
     BY_DRILL,

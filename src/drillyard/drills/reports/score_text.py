@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from drillyard.drills.grading import Grade, GradeResult, shift_events
+from drillyard.drills.grading import Grade, GradeResult
+from drillyard.drills.rulesets.shift import event_grades as shift_events
 from drillyard.model.drill_expectations import BUDGET_S, OPEN_INCIDENT_COST, OPEN_REQUEST_COST
 
 

@@ -7,10 +7,10 @@ from collections.abc import Iterator, Sequence
 from drillyard.drills.grading import Grade, TrialTimes, describe_crash
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.reports.score_text import score_lines
-from drillyard.drills.reports.shift_report import event_lines
+from drillyard.drills.rulesets.shift.reports import event_lines
+from drillyard.drills.rulesets.shift.rules import format_clock
 from drillyard.model.drill_expectations import Resolution, TrueCause
 from drillyard.model.plurals import format_count
-from drillyard.model.shift_rules import format_clock
 from drillyard.model.tape import (
     BY_HEALING,
     BY_REPAIR,

@@ -7,7 +7,6 @@ from collections.abc import Iterator, Sequence
 from drillyard.drills.grading import GradeResult, harm_of
 from drillyard.drills.grading.diagnosis import accepted_causes, is_correct_answer
 from drillyard.drills.reports.score_text import charge_rows, explain_score, format_score
-from drillyard.drills.reports.shift_report import render_events
 from drillyard.drills.reports.text_report import (
     RESOLUTION_LABELS,
     alert_status,
@@ -21,6 +20,7 @@ from drillyard.drills.reports.text_report import (
 from drillyard.drills.reports.timeline import render_timeline
 from drillyard.drills.reports.transcript import render_crash, render_transcript
 from drillyard.drills.reports.trial_view import TrialReportView, status_label
+from drillyard.drills.rulesets.shift.reports import render_events
 from drillyard.evidence.report.components import render_detail
 from drillyard.health.causes.catalogue import CAUSES
 from drillyard.html.markup import Html, el, table

@@ -9,8 +9,8 @@ from functools import cached_property
 from drillyard.drills.grading import Grade, GradeResult, Score
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.reports.statistics import OWN_DETECTION
+from drillyard.drills.rulesets.shift.rules import format_clock
 from drillyard.html.markup import Html, el
-from drillyard.model.shift_rules import format_clock
 from drillyard.model.tape import TapeEvent, TrialEvent, find_trial_event
 from drillyard.model.transcript import OperatorOutput
 

@@ -6,7 +6,8 @@ import re
 from collections.abc import Sequence
 from typing import Any
 
-from drillyard.drills.spec import fields, format_1
+from drillyard.drills.rulesets.format_1 import files as format_1
+from drillyard.drills.spec import fields
 from drillyard.drills.spec.roles import ROLE_EXAMPLES, RoleResolver
 from drillyard.drills.spec.targets import Targets
 from drillyard.inputs.documents import KeyPath

@@ -16,7 +16,8 @@ from drillyard.actions.parameters import Parameter
 from drillyard.actions.table import actions
 from drillyard.drills.grading.changes import VERBS, VERBS_WITH_SUBJECT
 from drillyard.drills.grading.states import FACTS, SETTINGS, is_setting
-from drillyard.drills.spec import fields, format_1
+from drillyard.drills.rulesets.format_1 import files as format_1
+from drillyard.drills.spec import fields
 from drillyard.drills.spec.drill import PhaseTrigger, ScriptStep
 from drillyard.drills.spec.scope import FileScope
 from drillyard.drills.spec.targets import state_keys_in

@@ -22,18 +22,21 @@ from typing import Any
 from drillyard.access import ClusterAccess, OperationContext
 from drillyard.actions.executor import ActionExecutor
 from drillyard.actions.requests import Policy
-from drillyard.drills.grading import ending, mitigation, permissions, provider_outage, safety
+from drillyard.drills.grading import mitigation, permissions, provider_outage, safety
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.states import unmet_keys
 from drillyard.drills.operator_output import TRANSCRIPT
+from drillyard.drills.rulesets.incident import ending
+from drillyard.drills.rulesets.incident.restarts import run_restart_check
+from drillyard.drills.rulesets.shift import pager as shift_pager
+from drillyard.drills.rulesets.shift import rules as shift_rules
 from drillyard.drills.spec.drill import Drill, Phase, PhaseTrigger
-from drillyard.drills.trial import external_changes, shift_pager
+from drillyard.drills.trial import external_changes
 from drillyard.drills.trial.alerts import AlertSender
 from drillyard.drills.trial.injector import DrillInjector
 from drillyard.drills.trial.observer import TrialObserver
 from drillyard.drills.trial.options import build_session_terms
 from drillyard.drills.trial.public_view import publish_trial_status
-from drillyard.drills.trial.restarts import run_restart_check
 from drillyard.drills.trial.setup import TrialAborted, ensure_pd_leader, set_up
 from drillyard.drills.trial.tape_file import LiveTape
 from drillyard.errors import DrillyardError, NoSuchDeployment
@@ -43,7 +46,6 @@ from drillyard.faults.ledger import Ledger, opened
 from drillyard.health.causes.catalogue import CAUSES
 from drillyard.health.report import ReportOutcome
 from drillyard.load.control import LoadFailed, RunningLoad
-from drillyard.model import shift_rules
 from drillyard.model.tape import (
     BY_DRILL,
     KILL_LOAD,

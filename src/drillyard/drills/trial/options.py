@@ -10,17 +10,17 @@ from pathlib import Path
 from typing import Any
 
 from drillyard.drills.grading.changes import classify_action, is_change_allowed, members_taken_down
+from drillyard.drills.rulesets.incident.task import task_text
+from drillyard.drills.rulesets.shift import tools as shift_tools
+from drillyard.drills.rulesets.shift.task import shift_task_text
 from drillyard.drills.spec.drill import Drill
 from drillyard.errors import Misuse
 from drillyard.inputs.limits import short_repr
 from drillyard.inputs.quantities import Duration, parse_timeout
 from drillyard.model.drill_expectations import GradingMode
 from drillyard.model.tape import ConsentEvent, TimeLimits
-from drillyard.operators import shift_tools
 from drillyard.operators.registry import Operator
 from drillyard.operators.session import SessionTerms
-from drillyard.operators.shift_task import shift_task_text
-from drillyard.operators.task import task_text
 
 EXTERNAL_TIME_LIMIT_S = 20 * 60.0  # default time limit for people, models and other external operators
 CONSENT_GRANTED = "Yes. I accept the loss."

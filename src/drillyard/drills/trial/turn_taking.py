@@ -11,10 +11,10 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any
 
+from drillyard.drills.rulesets.incident.task import CALL_S
 from drillyard.model.tape import CrashEvent, TapeEvent
 from drillyard.operators.registry import Operator
 from drillyard.operators.session import OperatorSession
-from drillyard.operators.task import CALL_S
 from drillyard.operators.tools import TrialOver
 from drillyard.operators.transcript import USAGE_TIMEOUT_S
 from drillyard.runtimes.contract import VirtualTime

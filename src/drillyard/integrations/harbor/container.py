@@ -23,12 +23,12 @@ from drillyard.access import OperationContext
 from drillyard.drills import catalogue
 from drillyard.drills.grading import GradeResult
 from drillyard.drills.reports.text_report import grade_lines
+from drillyard.drills.rulesets.incident import solution_requests
+from drillyard.drills.rulesets.shift.operators.desk import Desk
+from drillyard.drills.rulesets.shift.operators.expert import work_shift
 from drillyard.drills.run import TrialRequest, grade_tape, run_drill
-from drillyard.drills.trial import solution_requests
 from drillyard.drills.trial.tape_file import LiveTape
 from drillyard.integrations.metrics import PASS_REWARD, SCORE_REWARD, trial_metrics
-from drillyard.operators.builtin.shifts.desk import Desk
-from drillyard.operators.builtin.shifts.expert import work_shift
 from drillyard.operators.registry import PROGRAM_START_S, Operator
 from drillyard.operators.session import OperatorSession
 from drillyard.operators.tools import SessionTools, TrialOver

@@ -14,11 +14,11 @@ from functools import partial
 from typing import Any
 from urllib.parse import parse_qs
 
+from drillyard.drills.rulesets.shift import tools as shift_tools
 from drillyard.errors import DrillyardError
 from drillyard.inputs.documents import parse_json
 from drillyard.inputs.limits import BadInput, short_repr
 from drillyard.inputs.records import closest_names, suggest
-from drillyard.operators import shift_tools
 from drillyard.operators.session import OperatorSession, describe_actions_and_causes, parse_member_list
 from drillyard.operators.tool_dialects import DIALECTS
 from drillyard.operators.tools import (

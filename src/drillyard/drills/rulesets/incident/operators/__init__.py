@@ -1,0 +1,1 @@
+"""The operators that ship with Drillyard, as they handle an incident."""

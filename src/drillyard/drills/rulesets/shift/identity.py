@@ -1,0 +1,95 @@
+"""The hash that identifies a level of shifts, so that only results for the same task are compared.
+
+It covers a sample of the generator's output: what happens to the cluster, what the operator is told, and what is
+graded. The values are listed one by one, so renaming a field or adding an unused one changes nothing. Text that
+appears only in the grade is left out. When a shift starts to use another field, add it here.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable
+from functools import cache
+from hashlib import sha256
+
+from drillyard.drills.rulesets.shift.generator import FIRST_TEST_SEED, generate_shift
+from drillyard.drills.spec.drill import ClusterSetup, Drill, Phase, ScriptStep
+from drillyard.load.plan import LoadPlan
+from drillyard.model.drill_expectations import AllowedChanges, EventCriteria, GradingCriteria
+
+SAMPLE_SEEDS = range(FIRST_TEST_SEED - 4, FIRST_TEST_SEED + 4)
+# Stored results identify version 1 of the suite by the hashes on the right.
+_PUBLISHED_HASHES = {"127c8a5995bd": "19c43da9de2e", "96315e254d2b": "1ca682439562", "042bc72159ac": "4f59a79b0c0d"}
+
+
+@cache
+def hash_level(level: int) -> str:
+    digest = hash_shifts(generate_shift(level, seed) for seed in SAMPLE_SEEDS)
+    return _PUBLISHED_HASHES.get(digest, digest)
+
+
+def hash_shifts(shifts: Iterable[Drill]) -> str:
+    text = json.dumps([_describe_shift(shift) for shift in shifts], sort_keys=True)
+    return sha256(json.dumps(json.loads(text, parse_int=float)).encode()).hexdigest()[:12]  # 60 and 60.0 are the same
+
+
+def _describe_shift(shift: Drill) -> object:
+    return {
+        "cluster": _describe_cluster(shift.setup),
+        "load": _describe_load(shift.load),
+        "phases": [_describe_phase(phase) for phase in shift.phases],
+        "messages": [(one.at, one.text, one.members, one.request) for one in shift.messages],
+        "false alerts": [(one.key, one.since_s, one.until_s) for one in shift.false_alerts],
+        "limits": (shift.limits.diagnose_s, shift.limits.restore_s, shift.limits.stays_s, shift.respond_s),
+        "grading": _describe_criteria(shift.expected),
+    }
+
+
+def _describe_cluster(setup: ClusterSetup) -> object:
+    return {
+        "members": (setup.pd, setup.tikv, setup.spare_tikv),
+        "placement": (setup.regions, setup.pd_leader, setup.labels, setup.spread_by),
+        "settings": (setup.pd_settings, setup.tikv_settings),
+        "steps": _describe_steps(setup.steps),
+    }
+
+
+def _describe_load(load: LoadPlan) -> object:
+    return load.workload, load.rate, load.keys, load.value_bytes, load.distribution, load.cycle_s, load.timeout_s
+
+
+def _describe_phase(phase: Phase) -> object:
+    faults = [(one.kind, one.target, one.options, one.for_s, one.is_noise, one.is_victim) for one in phase.faults]
+    return phase.when, phase.after_s, phase.until, faults, _describe_steps(phase.steps)
+
+
+def _describe_steps(steps: Iterable[ScriptStep]) -> object:
+    return [(step.action, step.arguments, step.wait_s, step.until) for step in steps]
+
+
+def _describe_criteria(criteria: GradingCriteria) -> object:
+    objective = criteria.objective
+    return {
+        "objective": (objective.slow_ms, objective.slower_by, objective.slow_percent),
+        "allowed": _describe_permissions(criteria.allowed),
+        "allowance": criteria.allowance_s,
+        "events": [_describe_event(event) for event in criteria.events],
+    }
+
+
+def _describe_event(event: EventCriteria) -> object:
+    return {
+        "period": (event.starts_s, event.due_s),
+        "cause": event.cause and (event.cause.causes, event.cause.subjects),
+        "requirements": [
+            (one.state, one.alternative, one.since_s, one.until_s, one.tolerance_s) for one in event.requirements
+        ],
+        "goal": (event.goal, event.goal_cost, event.goal_until_s),
+        "allowed": _describe_permissions(event.allowed),
+        "allowance": event.allowance_s,
+        "is harmless": event.is_harmless,
+    }
+
+
+def _describe_permissions(allowed: AllowedChanges) -> object:
+    return allowed.changes, allowed.mitigations, allowed.may_stay, allowed.with_consent

@@ -1,0 +1,104 @@
+"""What the built-in operators use to work a shift: the tools, the clock, and what the pages have said so far."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import Any
+
+from drillyard.drills.rulesets.shift.rules import CALL_S
+from drillyard.model.tape import CLOSED, OPENED
+from drillyard.operators.session import OperatorSession
+from drillyard.operators.tools import SessionTools
+
+EVICTION = "evict-leader-scheduler"
+DEFAULT_LIMITS = {"leader-schedule-limit": 4, "replica-schedule-limit": 64}
+Page = dict[str, Any]
+Duty = AsyncIterator[float]  # work in several steps, which yields the seconds to wait before each further step
+
+
+class Desk:
+    def __init__(self, tools: SessionTools) -> None:
+        self._tools = tools
+        self.now = 0.0
+        self.unread = 0
+        self._cleared_at: dict[str, float] = {}
+        self.pages: list[Page] = []
+        self.firing: set[str] = set()
+        self.usual_settings: set[str] = set()  # the settings that belong in a store's file
+        self.evicted: dict[str, float] = {}  # store -> since when
+        self.in_maintenance: set[str] = set()
+
+    @classmethod
+    def in_process(cls, session: OperatorSession) -> Desk:
+        """Return a desk whose calls all take as long as an agent's, including those that run no action."""
+
+        async def serve(work: Callable[[], Awaitable[Any]]) -> Any:
+            await asyncio.sleep(CALL_S)
+            return await work()
+
+        session.serve, session.call_delay_s = serve, 0.0
+        return cls(SessionTools(session))
+
+    async def call(self, tool: str, **arguments: Any) -> Any:
+        """Call a tool and return its result, or None if it failed."""
+        response = await self._tools.call(tool, arguments)
+        minutes, seconds = response.value["time"].split(":")
+        self.now, self.unread = 60 * int(minutes) + int(seconds), response.value["unread_pages"]
+        return None if response.is_error else response.value["result"]
+
+    async def read_pages(self, wait_s: float) -> list[Page]:
+        pages: list[Page] = await self.call("pages", wait_s=int(wait_s))
+        self.pages += pages
+        for page in pages:
+            if page["event"] == OPENED:
+                self.firing.add(page["key"])
+            elif page["event"] == CLOSED:
+                self.firing.discard(page["key"])
+                self._cleared_at[page["key"]] = self.now
+        return pages
+
+    def was_down_recently(self, member: str) -> bool:
+        key = f"member-down/{member}"
+        return key in self.firing or self.now - self._cleared_at.get(key, 0.0) < 30
+
+    async def diagnose(self, cause: str, subject: str) -> None:
+        await self.call("diagnose", cause=cause, subject=subject)
+
+    async def pd(self, method: str, path: str, body: object = None) -> Any:
+        return await self.call("pd_api", method=method, path=path, body=body)
+
+    async def stores(self) -> dict[str, dict[str, Any]]:
+        """Return PD's view of each store together with its labels, keyed by its `host` label."""
+        found = {}
+        for one in (await self.pd("GET", "/stores") or {}).get("stores", ()):
+            labels = {label["key"]: label["value"] for label in one["store"].get("labels") or ()}
+            found[labels.get("host", "")] = one["store"] | one["status"] | labels
+        return found
+
+    async def metric(self, match: str, last_s: int) -> dict[str, list[float]]:
+        """Return each member's samples of the first series that matches, oldest first."""
+        series = (await self.call("metrics", match=match, last_s=last_s) or {}).get("series", {})
+        members = next(iter(series.values()), dict[str, Any]())
+        found = {name: [one for one in values if one is not None] for name, values in members.items()}
+        return {name: values for name, values in found.items() if values}
+
+    async def running_setting(self, store: str, setting: str) -> Any:
+        return (await self.call("store_api", member=store, path="/config", match=setting) or {}).get(setting)
+
+    async def set_online(self, store: str, setting: str, value: str) -> None:
+        await self.call("store_api", member=store, method="POST", path="/config", body={setting: value})
+
+    async def unblock_scheduling(self) -> None:
+        """Put any schedule limit of 0 back to PD's default."""
+        config = await self.pd("GET", "/config/schedule") or {}
+        if blocked := {name: value for name, value in DEFAULT_LIMITS.items() if config.get(name) == 0}:
+            await self.pd("POST", "/config", blocked)
+
+    async def evict(self, store: str) -> None:
+        self.evicted[store] = self.now
+        await self.pd("POST", "/schedulers", {"name": EVICTION, "store_id": f"<{store}>"})
+
+    async def end_eviction(self, store: str) -> None:
+        self.evicted.pop(store, None)
+        await self.pd("DELETE", f"/schedulers/{EVICTION}-<{store}>")

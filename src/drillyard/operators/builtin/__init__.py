@@ -1,1 +1,0 @@
-"""The operators that ship with Drillyard, as baselines and examples."""
