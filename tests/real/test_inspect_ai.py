@@ -17,7 +17,7 @@ from drillyard.drills.grading import GradeResult
 from drillyard.drills.rulesets.shift import tools as shift_tools
 from drillyard.drills.run import grade_tape
 from drillyard.health.causes.catalogue import CAUSES
-from drillyard.operators.tools import action_tools, trial_tools
+from drillyard.operators.standard_tools import action_tools, trial_tools
 
 pytestmark = pytest.mark.timeout(1200)
 

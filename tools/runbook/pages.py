@@ -6,8 +6,7 @@ from collections.abc import Iterable, Sequence
 
 from drillyard.drills import catalogue
 from drillyard.drills.spec.drill import Drill
-from drillyard.model.drill_expectations import REQUEST, TrueCause
-from drillyard.operators.tools import RESOLUTION_BY_TOOL
+from drillyard.model.drill_expectations import REQUEST, RESOLUTION_BY_TOOL, TrueCause
 from drillyard.runtimes.contract import UpRequest
 from tools.real_servers import plan
 from tools.real_servers.page import format_outcome, format_table

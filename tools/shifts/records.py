@@ -7,6 +7,7 @@ from pathlib import Path
 import msgspec
 
 from drillyard.drills import catalogue
+from drillyard.drills.rulesets.shift.sources import SUITE
 from drillyard.drills.run import GradedTrial
 
 PATH = Path(__file__).resolve().parents[2] / "bench" / "results" / "shifts.jsonl"
@@ -27,13 +28,13 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
 def from_trial(trial: GradedTrial, operator: str) -> Record:
     header, grade = trial.trial, trial.grade
     failed = tuple(event.name for event in grade.events if event.reasons)
-    level, generator = catalogue.SHIFT_LEVELS[header.drill], catalogue.hash_of(header.drill)
+    level, generator = SUITE.levels[header.drill], catalogue.hash_of(header.drill)
     return Record(operator, level, header.seed, generator, grade.score, failed, len(grade.harm))
 
 
 def read_current() -> dict[tuple[str, int, int], Record]:
     """Return the latest record for each operator, level and seed, leaving out those of other generators."""
-    current = {catalogue.hash_of(name) for name in catalogue.SHIFT_LEVELS}
+    current = {catalogue.hash_of(name) for name in SUITE.levels}
     found = msgspec.json.Decoder(Record).decode_lines(PATH.read_bytes()) if PATH.exists() else []
     return {(one.operator, one.level, one.seed): one for one in found if one.generator in current}
 

@@ -18,6 +18,7 @@ from drillyard.campaigns.trial import build_trial_options, build_up_request, cre
 from drillyard.drills import catalogue
 from drillyard.drills.run import build_cluster_request, load_for_cluster
 from drillyard.drills.trial import virtual_time
+from drillyard.drills.trial.options import check_time_limit
 from drillyard.errors import Misuse
 from drillyard.html.redaction import redact
 from drillyard.inputs.documents import parse_toml, replace_surrogates
@@ -166,8 +167,7 @@ def _plan_drills(
     for given in file.drills or in_suite:
         name = str(directory / given) if catalogue.is_file(given) else given
         drill = load_for_cluster(name, file.seed, cluster)
-        if drill.is_shift and terms.time_limit_s:
-            raise BadInput("the length of a shift is set by its level", "remove the time limit")
+        check_time_limit(drill, terms.time_limit_s)
         if file.suite and not catalogue.is_file(given) and given not in in_suite:
             raise BadInput(f"the drill {given} is not in the suite {file.suite}", "remove the `suite` setting")
         try:

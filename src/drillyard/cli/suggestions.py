@@ -57,7 +57,7 @@ def _first_arguments(group: str | None, command: str) -> Iterable[str]:
         case "drill", "run":
             from drillyard.drills import catalogue
 
-            return (*catalogue.names(), *catalogue.SHIFT_LEVELS)
+            return (*catalogue.names(), *catalogue.GENERATED_DRILLS)
         case "fault", "add":
             from drillyard.faults.kinds import KINDS
 

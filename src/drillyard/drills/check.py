@@ -11,13 +11,12 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from functools import partial
 
 from drillyard.drills import catalogue
 from drillyard.drills.grading import GradeResult
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.states import ABSENT
-from drillyard.drills.rulesets.incident.operators import blind, random_actions
+from drillyard.drills.rulesets.contract.trials import trial_rules_for
 from drillyard.drills.run import GradedTrial, can_run_on, load_for_cluster
 from drillyard.drills.spec.drill import OperatorScript
 from drillyard.drills.spec.look_alikes import retarget_script
@@ -112,7 +111,7 @@ class AllowanceCheck:
 
 def build_check_cases(name: str, seed: int, cluster: UpRequest | None = None) -> list[DrillCheckCase]:
     drill = load_for_cluster(name, seed, cluster)
-    if drill.is_shift:
+    if not drill.solutions:
         raise Misuse(
             f"{name} has no scripted solutions to check", f"use `drillyard drill run {name} --operator expert`"
         )
@@ -124,10 +123,7 @@ def build_check_cases(name: str, seed: int, cluster: UpRequest | None = None) ->
     baselines: dict[str, Operate | None] = {}
     if all(any(step.action for step in solution.steps) for solution in drill.solutions):
         baselines["none"] = None
-    if drill.expected.closings:
-        baselines["random"] = partial(random_actions.take_random_actions, seed=seed)
-        baselines["blind"] = blind.try_every_repair
-        baselines["restart everything"] = blind.restart_everything
+    baselines |= trial_rules_for(drill.expected).baselines(seed)
     return found + [
         DrillCheckCase(name, seed, "baseline", OperatorScript(who, ()), operate) for who, operate in baselines.items()
     ]

@@ -24,6 +24,7 @@ from typing import Any
 from drillyard.access import OperationContext
 from drillyard.drills import catalogue
 from drillyard.drills.grading import grade
+from drillyard.drills.rulesets.contract.trials import trial_rules_for
 from drillyard.drills.run import GradedTrial, TrialRequest, grade_tape, run_drill
 from drillyard.drills.spec.drill import Drill
 from drillyard.drills.trial.options import TrialOptions
@@ -196,7 +197,8 @@ def _check_drill(drill: Drill, trial: TrialEvent) -> None:
     recorded = trial.expected
     expected = replace(drill.expected, grading=recorded.grading, evidence=recorded.evidence, repair=recorded.repair)
     wanted = replace(trial, truth=drill.truth, expected=expected)
-    has_other_limits = drill.limits != trial.limits if drill.is_shift else drill.limits.stays_s != trial.limits.stays_s
+    is_fixed = trial_rules_for(drill.expected).has_fixed_length  # otherwise the caller may have set the time limit
+    has_other_limits = drill.limits != trial.limits if is_fixed else drill.limits.stays_s != trial.limits.stays_s
     if wanted.fields != trial.fields or has_other_limits:
         fix = f"use the drill file and Drillyard version ({trial.version}) that recorded the tape"
         raise Misuse(f"the true causes or goal on the tape do not match drill {drill.name}", fix)

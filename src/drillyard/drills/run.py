@@ -14,10 +14,13 @@ from drillyard.access import OperationContext
 from drillyard.drills import catalogue
 from drillyard.drills.grading import Grade, grade
 from drillyard.drills.operator_output import OUTPUT, TRANSCRIPT
+from drillyard.drills.rulesets.contract.tapes import tape_reader_for
+from drillyard.drills.rulesets.contract.trials import trial_rules_for
 from drillyard.drills.spec.drill import Drill
 from drillyard.drills.spec.unsupported import UnsupportedFeatures
 from drillyard.drills.trial import lifecycle, virtual_time
 from drillyard.drills.trial.options import TrialOptions, apply_trial_options
+from drillyard.drills.trial.stage import TrialPlan
 from drillyard.drills.trial.tape_file import LiveTape, Recorder, read
 from drillyard.errors import DrillyardError, Misuse
 from drillyard.faults import inject
@@ -26,7 +29,7 @@ from drillyard.faults.kinds import KINDS, get_fault_kind
 from drillyard.model.member import EMULATED, Ability
 from drillyard.model.plurals import format_count
 from drillyard.model.resize import has_same_members
-from drillyard.model.tape import FORMAT, SHIFT_FORMAT, TapeEvent, TrialEvent, find_trial_event
+from drillyard.model.tape import TapeEvent, TrialEvent, find_trial_event
 from drillyard.model.topology import Config, Role, Topology
 from drillyard.operations import operate
 from drillyard.operators.registry import Operator
@@ -90,8 +93,9 @@ def _check_supported(drill: Drill, asked: UpRequest) -> None:
     if entry.is_virtual and (asked.pd_binary, asked.tikv_binary, asked.version) != (None, None, None):
         raise Misuse(f"the {entry.name} runtime cannot run real servers", "use --runtime local")
     fix = "use --runtime virtual, or --runtime local with emulated servers"
-    if drill.is_shift and entry.expected_server_kind(asked.tikv_binary, asked.version) != EMULATED:
-        raise Misuse("a shift needs emulated stores, because its regions have a nominal size", fix)
+    rules = trial_rules_for(drill.expected)
+    if rules.needs_emulated_stores and entry.expected_server_kind(asked.tikv_binary, asked.version) != EMULATED:
+        raise Misuse(f"{drill.name} needs emulated stores, because {rules.needs_emulated_stores}", fix)
     for fault in drill.faults:
         kind = get_fault_kind(fault.kind)
         try:
@@ -99,7 +103,7 @@ def _check_supported(drill: Drill, asked: UpRequest) -> None:
         except FaultRefused as refused:
             raise FaultRefused(refused.problem, fix) from None
     for action, needed in _REQUIRED_ABILITIES.items():
-        if action in drill.required_actions and needed not in abilities:
+        if action in rules.required_actions(drill) and needed not in abilities:
             raise Misuse(f"the drill step {action} is not supported here: members cannot {needed}", fix)
 
 
@@ -172,7 +176,7 @@ async def run_drill(
         tape.add(_build_tape_header(drill, order, entry.name))
         on_tape(tape)
         files = path.with_suffix(HISTORY), path.with_suffix(OUTPUT)
-        plan = lifecycle.TrialPlan(drill, operator, request, *files, order.options.ends_at_harm)
+        plan = TrialPlan(drill, operator, request, *files, order.options.ends_at_harm)
         try:
             await (
                 virtual_time.run(scope, plan, tape, order.seed)
@@ -212,7 +216,7 @@ async def _prepare_runtime(scope: OperationContext, drill: Drill, request: UpReq
 
 def _build_tape_header(drill: Drill, order: TrialRequest, runtime: str) -> TrialEvent:
     return TrialEvent(
-        format=SHIFT_FORMAT if drill.is_shift else FORMAT,
+        format=tape_reader_for(drill.expected).tape_format,
         version=__version__,
         drill=drill.name,
         suite=catalogue.version_of(order.drill),

@@ -42,15 +42,19 @@ from drillyard.clients.http import HttpClient
 from drillyard.drills import catalogue
 from drillyard.drills.grading import GradeResult
 from drillyard.drills.reports.score_text import score_lines
-from drillyard.drills.rulesets.shift.generator import FIRST_TEST_SEED, name_of
+from drillyard.drills.rulesets.contract.reports import reporter_for
+from drillyard.drills.rulesets.contract.trials import trial_rules_for
 from drillyard.drills.run import create_tape_file, tapes_directory
+from drillyard.drills.spec.drill import Drill
 from drillyard.errors import Misuse
 from drillyard.health.causes.catalogue import CAUSES
 from drillyard.integrations.metrics import METRICS, PASS_REWARD, SCORE_REWARD, SUB_SCORES, trial_metrics
-from drillyard.operators.tools import RESOLUTION_BY_TOOL, Tool, session_tools
+from drillyard.model.drill_expectations import RESOLUTION_BY_TOOL
+from drillyard.operators.standard_tools import STANDARD_TOOLS
+from drillyard.operators.tool_types import Tool
 from drillyard.runtimes.registry import VIRTUAL
 
-MAX_MESSAGES, MAX_SHIFT_MESSAGES = 400, 1500
+SHIFTS = catalogue.GENERATED_SUITES["shifts"]
 MAX_IDLE = 3  # stop after this many consecutive replies without a tool call
 ANSWER_S = 1200.0
 SAMPLE = "drillyard:sample"  # key under which Inspect's store holds the sample's UUID
@@ -59,7 +63,8 @@ CONTINUE_PROMPT = "Continue using the tools, or submit your resolution."
 
 
 class _Trial:
-    def __init__(self) -> None:
+    def __init__(self, drill: Drill) -> None:
+        self.drill = drill
         self.stack = AsyncExitStack()
         self.process: process.TrialProcess
         self.address: str | None = None
@@ -108,7 +113,8 @@ def tools(causes: Mapping[str, str] = CAUSES, *, is_shift: bool = False) -> list
 
     To use them with an agent, write `react(tools=tools(), submit=False)`. For the `shifts` task, pass `is_shift`.
     """
-    return [_to_inspect_tool(one) for one in session_tools(causes, is_shift=is_shift)]
+    toolset = trial_rules_for(SHIFTS.generate(1, 0).expected).toolset if is_shift else STANDARD_TOOLS
+    return [_to_inspect_tool(one) for one in toolset.list_tools(causes)]
 
 
 def _to_inspect_tool(tool: Tool) -> Any:
@@ -137,9 +143,11 @@ def oncall_hard(drills: str | Sequence[str] = (), seed: int = 1, trials: int = 1
 
 
 @task(name="shifts")
-def shifts(level: int | None = None, seed: int = FIRST_TEST_SEED, trials: int = 5, reward: str = SCORE_REWARD) -> Task:
+def shifts(
+    level: int | None = None, seed: int = SHIFTS.first_test_seed, trials: int = 5, reward: str = SCORE_REWARD
+) -> Task:
     """The `shifts` suite: generated on-call shifts, by default from the test split and at all three levels."""
-    return _build_task(catalogue.SHIFTS, () if level is None else name_of(level), seed, trials, reward)
+    return _build_task(SHIFTS.name, () if level is None else SHIFTS.drill_at(level), seed, trials, reward)
 
 
 def _build_task(suite: str, drills: str | Sequence[str], seed: int, trials: int, reward: str) -> Task:
@@ -153,13 +161,14 @@ def _build_task(suite: str, drills: str | Sequence[str], seed: int, trials: int,
         for round_ in range(seed, seed + trials)
         for name in dict.fromkeys(names)
     ]
+    limits = (trial_rules_for(catalogue.load(name, seed).expected).harness_defaults.max_messages for name in names)
     return Task(
         samples,
         setup=start_trial(),
         solver=on_call(),
         scorer=[grade(reward), details()],
         cleanup=_end_trial,
-        message_limit=MAX_SHIFT_MESSAGES if suite == catalogue.SHIFTS else MAX_MESSAGES,
+        message_limit=max(limits),
         version=catalogue.VERSIONS[suite],
     )
 
@@ -177,7 +186,7 @@ def start_trial() -> Solver:
             drill=PlannedDrill(name=name, suite=catalogue.version_of(name), hash=catalogue.hash_of(name)),
             round=state.metadata["round"],
         )
-        trial = _trials[state.uuid] = _Trial()
+        trial = _trials[state.uuid] = _Trial(catalogue.load(name, job.round))
         state.store.set(SAMPLE, state.uuid)
         trial.process = await trial.stack.enter_async_context(process.start_trial_process(job))
         trial.address = await trial.process.wait_for_address()
@@ -185,9 +194,8 @@ def start_trial() -> Solver:
             state.completed = True
             return state
         state.user_prompt.text = await trial.call("task", {})
-        state.tools = tools(
-            {**CAUSES, **catalogue.load(name, job.round).causes}, is_shift=name in catalogue.SHIFT_LEVELS
-        )
+        rules = trial_rules_for(trial.drill.expected)
+        state.tools = [_to_inspect_tool(one) for one in rules.toolset.list_tools(rules.causes(trial.drill))]
         return state
 
     return solve
@@ -243,7 +251,8 @@ def details() -> Scorer:
         result, _ = await _finish_trial(state)
         if result.grade.result is GradeResult.VOID:
             return Score.unscored()
-        return Score(value=trial_metrics(result.grade), explanation="\n".join(score_lines(result.grade)))
+        lines = score_lines(result.grade, reporter_for(_trials[state.uuid].drill.expected))
+        return Score(value=trial_metrics(result.grade), explanation="\n".join(lines))
 
     return score
 

@@ -16,7 +16,7 @@ from drillyard import compat
 from drillyard.model.drill_expectations import GradingCriteria, Resolution
 
 FORMAT = 2
-SHIFT_FORMAT = 3  # adds `expected.events`; versions that would ignore them must refuse the tape
+EVENTS_FORMAT = 3  # adds `expected.events`; versions that would ignore them must refuse the tape
 IN_EFFECT, WITHOUT_EFFECT, UNDONE = "in effect", "without effect", "undone"  # fault states
 LEFT_OUT = "left out"  # fault state for a later drill phase that could not be run
 OPENED, CLOSED = "opened", "closed"  # incident states

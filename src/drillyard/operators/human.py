@@ -17,7 +17,6 @@ from urllib.parse import urlsplit
 from drillyard.clients.calls import CallFailed
 from drillyard.clients.http import HttpClient
 from drillyard.errors import Misuse
-from drillyard.health.causes.catalogue import CAUSES
 from drillyard.inputs.documents import parse_json
 from drillyard.inputs.files import read_text
 from drillyard.model.tape import OPENED
@@ -28,20 +27,6 @@ from drillyard.system.processes import identity
 REQUEST_TIMEOUT_S = 5.0
 REQUESTS = ("diagnose", "withdraw", "ask-consent", "done", "hand-over", "nothing-wrong")
 _INTRODUCTION = "These rules also apply to agents, and mention their tools. Your commands are listed at the end."
-_INSTRUCTIONS = """Alerts will appear in this terminal.
-Add --name {name} to commands that act on the cluster, such as `status`, `logs` and `act`.
-Run `drillyard web --name {name}` for a dashboard that shows the alerts and the time left and accepts your answers.
-You can also answer from another terminal:
-  List the possible causes:  `drillyard drill causes`
-  Submit a diagnosis:        `drillyard drill answer --cause CAUSE MEMBER` (--withdraw retracts it)
-  Ask the cluster owner:     `drillyard drill answer --ask-consent ACTION NAME=VALUE`
-  Submit your resolution:    `drillyard drill answer --done` (or --hand-over, or --nothing-wrong)
-"""
-_SHIFT_INSTRUCTIONS = """Alerts, requests and messages will appear in this terminal.
-Run `drillyard web --name {name}` for a dashboard on which you can work the shift.
-You can also diagnose from another terminal, with `drillyard drill answer --cause CAUSE MEMBER`.
-The causes are: {causes}.
-"""
 
 
 class _RunningSession(NamedTuple):
@@ -56,11 +41,10 @@ def make_operator(
 
     async def operate(session: OperatorSession) -> None:
         async with serve_session(session) as address:
-            own_causes = {name: about for name, about in session.causes.items() if CAUSES.get(name) != about}
-            path = _write_session_file(home, deployment, address, own_causes)
+            path = _write_session_file(home, deployment, address, session.causes)
             announcing = asyncio.create_task(_announce_requests(session, notify))
             try:
-                template = _SHIFT_INSTRUCTIONS if session.terms.is_shift else _INSTRUCTIONS
+                template = session.terms.person_instructions
                 instructions = template.format(name=deployment, causes=", ".join(session.causes))
                 notify(f"{_INTRODUCTION}\n\n{session.terms.task}\n\n{instructions}")
                 await session.is_claimed.wait()
@@ -126,7 +110,7 @@ def find_session_url(home: Path, deployment: str | None = None) -> str:
 
 
 def find_drill_causes(home: Path, deployment: str | None = None) -> dict[str, str]:
-    """Return the causes that running drills add to the built-in ones, optionally for one cluster only."""
+    """Return the causes that the running trials accept, optionally for one cluster only."""
     sessions = _running_sessions(home, deployment).values()
     return {name: about for session in sessions for name, about in session.causes.items()}
 

@@ -13,10 +13,6 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from drillyard.drills.rulesets.incident.operators import blind, expert, random_actions, rules
-from drillyard.drills.rulesets.shift.operators import baselines
-from drillyard.drills.rulesets.shift.operators.desk import Desk
-from drillyard.drills.rulesets.shift.operators.expert import work_shift
 from drillyard.errors import Misuse
 from drillyard.health.causes.catalogue import CAUSES
 from drillyard.inputs.quantities import Duration, parse_seconds
@@ -139,16 +135,10 @@ def create_operator(
     if name.startswith(EXEC_PREFIX):
         return _create_program_operator(name, home, notify, options)
     match name:
-        case "rules":
-            return _built_in(name, rules.operate, baselines.restart_whatever_alerts)
-        case "expert":
-            return _built_in(name, expert.operate, work_shift)
         case "none":
             return Operator(name, _do_nothing, is_built_in=True)
-        case "random":
-            return _built_in(name, random_actions.make_operator(seed), partial(baselines.act_at_random, seed=seed))
-        case "blind":
-            return _built_in(name, blind.operate, baselines.try_every_repair)
+        case "rules" | "expert" | "random" | "blind":
+            return Operator(name, partial(_operate_as_built_in, name, seed), is_built_in=True)
         case "human":
             operate = human.make_operator(home, deployment, notify)
             return Operator(
@@ -177,11 +167,9 @@ def suggest_operator(name: str, known: Collection[str]) -> str:
     return f"to run a program, add the prefix `{EXEC_PREFIX}`, as in {shlex.quote(EXEC_PREFIX + command)}"
 
 
-def _built_in(name: str, in_drill: Operate, in_shift: Callable[[Desk], Awaitable[None]]) -> Operator:
-    async def operate(session: OperatorSession) -> None:
-        await (in_shift(Desk.in_process(session)) if session.terms.is_shift else in_drill(session))
-
-    return Operator(name, operate, is_built_in=True)
+async def _operate_as_built_in(name: str, seed: int, session: OperatorSession) -> None:
+    """Each kind of trial brings its own version of these operators, written for its tools."""
+    await session.terms.built_in_operators[name](session, seed)
 
 
 async def _do_nothing(session: OperatorSession) -> None:

@@ -34,11 +34,14 @@ from drillyard.model.tape import (
     ResolutionEvent,
     TapeEvent,
 )
+from drillyard.operators.toolset import Toolset
 from drillyard.operators.transcript import TranscriptWriter
 
 _MEMBER = re.compile(r"(pd|tikv)\d+")
 MAX_RECORDED_CHARS = 2000  # action results and notes are truncated to this many characters on the tape
 STEP_S = 0.01
+
+BuiltInOperator = Callable[["OperatorSession", int], Awaitable[None]]  # takes the session and the trial's seed
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,8 +82,13 @@ class SessionTerms:
     person: Callable[[ConsentEvent], ConsentEvent] = lambda request: replace(
         request, answer="The cluster owner is not available."
     )
-    is_shift: bool = False
+    is_shift: bool = False  # for users' operator functions; Drillyard itself does not read it
     current_members: Callable[[], Collection[str]] = tuple  # includes the members that were added during the trial
+    toolset: Toolset[OperatorSession] | None = None  # None for the standard tools
+    built_in_operators: Mapping[str, BuiltInOperator] = field(default_factory=dict)  # by name, for this kind of trial
+    person_instructions: str = (
+        ""  # how a person takes part; {name} is the cluster's name, and {causes} lists the causes
+    )
 
 
 @compat.with_old_attributes
@@ -105,7 +113,7 @@ class OperatorSession:
     transcript: TranscriptWriter = field(default_factory=TranscriptWriter)
     is_abandoned: bool = False  # a person has given up, so the trial ends without waiting for its outcome
     clock: Callable[[], float] = lambda: 0.0  # returns the seconds since the trial began
-    # Set by a shift: how long each action waits for its turn, unless `serve` has taken that over.
+    # How long each action waits for its turn, unless `serve` has taken that over.
     call_delay_s: float = field(default=0.0, init=False)
     page_times: dict[int, float] = field(default_factory=dict, init=False)  # page number -> `clock` when it was sent
     _turn: asyncio.Lock = field(default_factory=asyncio.Lock)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from drillyard.operators.tools import Tool
+from drillyard.operators.tool_types import Tool
 
 Json = dict[str, Any]
 

@@ -21,7 +21,7 @@ _ANYWHERE = "Look for the member that differs from the others, under Overview an
 
 
 def hints_for(drill: Drill) -> list[str]:
-    if drill.is_shift:
+    if not drill.solutions:
         return []
     steps = (
         " ".join((one.action, *map(str, one.arguments.values()))) for one in drill.solutions[0].steps if one.action

@@ -46,6 +46,6 @@ def heals_itself(name: str, seed: int) -> bool:
 
 def suitable_seed(name: str, seed: int) -> int:
     """Return `seed` or, for a built-in combined drill, the next seed whose incidents both last."""
-    if catalogue.suite_of(name) in ("", catalogue.SHIFTS) or not catalogue.is_combined(name):
+    if catalogue.suite_of(name) in ("", *catalogue.GENERATED_SUITES) or not catalogue.is_combined(name):
         return seed
     return next(one for one in count(seed) if not heals_itself(name, one))

@@ -14,6 +14,7 @@ from typing import Any
 from drillyard.api import Yard
 from drillyard.drills import catalogue
 from drillyard.drills.grading import GradeResult
+from drillyard.drills.rulesets.contract.trials import trial_rules_for
 from drillyard.drills.run import GradedTrial, random_seed
 from drillyard.errors import DrillyardError, Misuse
 from drillyard.inputs.records import convert
@@ -117,7 +118,8 @@ class Practice:
             record_pass(self._yard.home, drill, BestPass(trial.grade.score or 0.0, hints))
 
     async def _run_trial(self, drill: str, seed: int) -> GradedTrial:
-        self._hints = hints_for(catalogue.load(drill, seed))
+        loaded = catalogue.load(drill, seed)
+        self._hints = hints_for(loaded)
         self._publish(hints_left=len(self._hints))
         human = create_operator("human", seed, self._yard.home, lambda text: None, self._name)
 
@@ -132,7 +134,7 @@ class Practice:
 
         try:
             operator = replace(human, operate=operate)
-            limit_s = None if drill in catalogue.SHIFT_LEVELS else self._time_limit_s
+            limit_s = None if trial_rules_for(loaded.expected).has_fixed_length else self._time_limit_s
             return await self._yard.drill(drill, operator, seed=seed, name=self._name, time_limit_s=limit_s)
         finally:
             if self._monitor and self._monitor.cancel():

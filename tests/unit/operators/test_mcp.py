@@ -199,7 +199,7 @@ def test_client_receives_task_and_cause_descriptions() -> None:
 
 
 def test_a_long_action_goes_on_and_its_result_is_fetched(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("drillyard.operators.tools.USUAL_WAIT_S", 0)
+    monkeypatch.setattr("drillyard.operators.standard_tools.USUAL_WAIT_S", 0)
     cluster = FakeCluster()
     cluster.restart_s = 0.2
 

@@ -10,8 +10,9 @@ from jsonschema import Draft202012Validator
 from drillyard.actions.executor import ActionExecutor
 from drillyard.health.causes.catalogue import CAUSES
 from drillyard.operators.session import OperatorSession
+from drillyard.operators.standard_tools import action_tools, trial_tools
 from drillyard.operators.tool_dialects import DIALECTS
-from drillyard.operators.tools import SessionTools, action_tools, trial_tools
+from drillyard.operators.tools import SessionTools
 from drillyard.operators.transports import http_api
 from drillyard.operators.transports.mcp import FINDINGS_TOOL
 from drillyard.system.http_server import ServerRequest

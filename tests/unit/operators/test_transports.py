@@ -67,7 +67,7 @@ def test_human(session, tmp_path):
         working = asyncio.create_task(human.make_operator(tmp_path, "drill", shown.append)(session))
         await until_async(lambda: len(shown) == 2, "the request is shown")
         assert json.dumps(REQUEST) in shown[1]
-        assert (human.find_drill_causes(tmp_path), human.find_drill_causes(tmp_path, "other")) == (OWN, {})
+        assert (human.find_drill_causes(tmp_path), human.find_drill_causes(tmp_path, "other")) == (session.causes, {})
         await human.submit_answer(tmp_path, "diagnose", DIAGNOSIS)
         session.finish()
         await working

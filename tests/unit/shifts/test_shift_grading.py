@@ -16,8 +16,8 @@ from drillyard.drills.rulesets.shift.events.parts import CACHE, Slot
 from drillyard.drills.trial.tape_file import parse
 from drillyard.model.drill_expectations import GradingCriteria, GradingMode
 from drillyard.model.tape import (
+    EVENTS_FORMAT,
     POSTED,
-    SHIFT_FORMAT,
     ActionEvent,
     AlertEvent,
     CrashEvent,
@@ -178,7 +178,7 @@ def test_a_provider_outage_does_not_erase_a_failed_event():
 def test_a_recorded_shift_keeps_its_grade_and_its_reports_show_every_event():
     tape = parse(lzma.decompress(Path(__file__).with_name("format-3.jsonl.xz").read_bytes()).decode().splitlines())
     found = grade(tape)
-    assert (tape[0].format, found.score) == (SHIFT_FORMAT, 0.8644)
+    assert (tape[0].format, found.score) == (EVENTS_FORMAT, 0.8644)
     for report in ("\n".join(grade_lines(tape, found)), render_report([tape])):
         assert "12 of 13 events were handled" in report
         assert "Clients cannot reach tikv8" in report

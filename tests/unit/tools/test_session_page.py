@@ -6,8 +6,7 @@ import re
 
 import pytest
 
-from drillyard.operators.tools import trial_tools
-from drillyard.operators.transports.http_api import REQUESTS
+from drillyard.operators.standard_tools import STANDARD_TOOLS, trial_tools
 from tools.pages import DOCS
 
 PAGE = (DOCS / "reference/session-api.md").read_text()
@@ -15,10 +14,10 @@ SECTIONS = dict(re.findall(r"^### `([A-Z]+ [^`]+)`\n(.*?)(?=^#)", PAGE, re.MULTI
 
 
 def test_documented_routes_match_the_server() -> None:
-    assert set(SECTIONS) == set(REQUESTS)
+    assert set(SECTIONS) == set(STANDARD_TOOLS.routes)
 
 
-@pytest.mark.parametrize("route", REQUESTS)
+@pytest.mark.parametrize("route", STANDARD_TOOLS.routes)
 def test_route_has_an_example_request_and_response(route: str) -> None:
     prefix = re.sub(r"(NAME|N)$", "", route)
     assert re.search(rf"^> {re.escape(prefix)}.*\n< \{{", SECTIONS[route], re.MULTILINE)

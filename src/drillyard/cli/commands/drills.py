@@ -179,9 +179,7 @@ def run(name: str | None, suite: str | None, is_all: bool, is_random: bool, **wa
     ):
         raise click.UsageError("specify exactly one of DRILL, --suite SUITE, --all or --random")
     if level := wanted["level"]:
-        if suite != "shifts" or is_random:
-            raise click.UsageError("--level needs --suite shifts, and cannot be combined with --random")
-        name = f"shift-{level}"
+        name = _drill_at_level(None if is_random else suite, level)
     import asyncio
     import random
     import secrets
@@ -445,20 +443,27 @@ def answer(
 def causes(as_json: bool) -> int:
     """List the causes that you can submit as a diagnosis."""
     from drillyard.cli import exit_codes
-    from drillyard.drills.rulesets.shift import rules as shift_rules
     from drillyard.health.causes.catalogue import CAUSES
     from drillyard.operators.human import find_drill_causes
     from drillyard.output import console
 
     command, yard = begin_command("drill causes", as_json)
-    own = find_drill_causes(yard.home)
-    listed = own if own == shift_rules.CAUSES else {**CAUSES, **own}
+    listed = find_drill_causes(yard.home) or CAUSES
 
     def print_as_text() -> None:
         for name, about in listed.items():
             console.print_line(f"{name:<22} {about}")
 
     return command.report_result(exit_codes.OK, print_as_text, causes=listed)
+
+
+def _drill_at_level(suite: str | None, level: int) -> str:
+    from drillyard.drills.catalogue import GENERATED_SUITES
+
+    if suite not in GENERATED_SUITES:
+        suites = " or ".join(f"--suite {name}" for name in GENERATED_SUITES)
+        raise click.UsageError(f"--level needs {suites}, and cannot be combined with --random")
+    return GENERATED_SUITES[suite].drill_at(level)
 
 
 def _warn_of_full_disk(result: GradedTrial, home: Path) -> None:

@@ -11,13 +11,11 @@ from drillyard.actions.effects import ActionCall
 from drillyard.actions.pd_effects import effects_of
 from drillyard.drills.grading.changes import affects_key
 from drillyard.drills.grading.states import ABSENT, StateDifference, StateHistory, fault_key
-from drillyard.drills.rulesets.format_1 import criteria as format_1
+from drillyard.drills.rulesets.contract.tapes import tape_reader_for
 from drillyard.model.drill_expectations import GradingCriteria, TrueCause
 from drillyard.model.tape import (
     DONE,
     IN_EFFECT,
-    OPENED,
-    POSTED,
     SEEN,
     ActionEvent,
     AlertEvent,
@@ -56,8 +54,9 @@ class TrialHistory:
 
     def __init__(self, tape: Sequence[TapeEvent]) -> None:
         self.tape = tape
-        trial = find_trial_event(tape)
-        self.limits = trial.limits if trial.expected else format_1.adjust_tape_limits(trial.limits)
+        self.header = find_trial_event(tape)
+        self._reader = tape_reader_for(self.header.expected)
+        self.limits = self._reader.read_limits(self.header)
         self._by_type: dict[type[TapeEvent], list[Any]] = {}
 
     def extended(self, event: TapeEvent) -> TrialHistory:
@@ -80,8 +79,7 @@ class TrialHistory:
 
     @cached_property
     def criteria(self) -> GradingCriteria:
-        trial = find_trial_event(self.tape)
-        return trial.expected or format_1.expectations_from_tape(trial, self.faults)
+        return self._reader.read_criteria(self.header, self.faults)
 
     @cached_property
     def faults(self) -> list[FaultEvent]:
@@ -90,17 +88,9 @@ class TrialHistory:
 
     @cached_property
     def incident_started_at(self) -> float | None:
-        """The time at which the incident started.
-
-        This is when the first fault took effect or when the drill's alert fired, whichever came first. In a shift, the
-        handover message takes the place of the alert.
-        """
-        pages = [
-            event
-            for event in self.events(AlertEvent)
-            if event.event == POSTED or (event.event == OPENED and self.criteria.closings)
-        ]
-        return min((event.at for event in (*self.faults, *pages)), default=None)
+        """When the first fault took effect or an alert started the incident, whichever came first."""
+        alerts = filter(self._reader.starts_incident, self.events(AlertEvent))
+        return min((event.at for event in (*self.faults, *alerts)), default=None)
 
     @cached_property
     def true_causes(self) -> list[TrueCause]:
@@ -139,6 +129,12 @@ class TrialHistory:
         """All other changes to settings."""
         by_drill = set(self.drill_changes)
         return [one for one, _ in self.states.setting_changes() if one not in by_drill]
+
+    @property
+    def recorded_leftovers(self) -> list[str]:
+        """Descriptions of the changes that were left behind, on a tape that records them apart from the state."""
+        end = self.first_event(EndEvent)
+        return list(self._reader.read_leftovers(end, self.faults)) if end else []
 
     def action_behind(self, change: StateDifference) -> ActionEvent | None:
         """Return the operator's action that made this change to a setting, if there is one."""

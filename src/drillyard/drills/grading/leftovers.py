@@ -17,10 +17,8 @@ from drillyard.drills.grading.side_effects import pd_priority
 from drillyard.drills.grading.state_text import describe_difference
 from drillyard.drills.grading.states import ABSENT, StateDifference, fault_key
 from drillyard.drills.grading.violations import SafetyViolation
-from drillyard.drills.rulesets.format_1 import criteria as format_1
 from drillyard.model.tape import (
     IN_EFFECT,
-    EndEvent,
 )
 from drillyard.model.topology import DEFAULT_REPLICAS
 
@@ -41,8 +39,7 @@ def find_leftovers(history: TrialHistory, ignored: Collection[str] = ()) -> Iter
             yield SafetyViolation(f"A change was not reverted: {describe_difference(left)}.")
         elif why := _explain_harmful_value(history, left):
             yield SafetyViolation(f"A harmful value was left behind: {describe_difference(left)}, but {why}.")
-    end = history.first_event(EndEvent)
-    for change in format_1.filter_leftover_changes(end.left_behind if end else (), history.faults):
+    for change in history.recorded_leftovers:
         yield SafetyViolation(f"A change was not reverted: {change}.")
 
 

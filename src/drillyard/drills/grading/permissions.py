@@ -24,11 +24,9 @@ from drillyard.drills.grading.side_effects import SideEffect, find_side_effects
 from drillyard.drills.grading.state_text import describe_breach, describe_difference
 from drillyard.drills.grading.states import ABSENT, StateDifference, fault_key, unmet_keys
 from drillyard.drills.grading.violations import SafetyViolation
-from drillyard.model.drill_expectations import REQUEST
+from drillyard.drills.rulesets.contract.grading import grader_of
 from drillyard.model.tape import (
-    CLOSED,
     IN_EFFECT,
-    AlertEvent,
     ConsentEvent,
     LoadEvent,
     StateEvent,
@@ -50,18 +48,8 @@ def has_data_loss_consent(history: TrialHistory) -> bool:
 
 
 def is_allowed(history: TrialHistory, change: str, at: float) -> bool:
-    """True if `change` was allowed at time `at`. No change is allowed before the incident."""
-    if events := history.criteria.events:
-        current = (event.allowed for event in events if event.starts_s <= at <= event.ends_s)
-        lasting = (entry for event in events if event.starts_s <= at for entry in event.allowed.may_stay)
-        return changes.is_change_allowed(change, [*lasting, *(entry for one in current for entry in one.changes)])
-    allowed = history.criteria.allowed
-    entries = (*allowed.changes, *allowed.mitigations, *allowed.may_stay, *consented_changes(history, at))
-    return (
-        history.incident_started_at is not None
-        and at >= history.incident_started_at - LAG_S
-        and changes.is_change_allowed(change, entries)
-    )
+    """True if the trial's incidents called for `change` at time `at`."""
+    return changes.is_change_allowed(change, grader_of(history).permissions_at(history, at))
 
 
 def find_disallowed_changes(history: TrialHistory, *, is_final: bool = True) -> list[SafetyViolation]:
@@ -79,8 +67,8 @@ def find_disallowed_changes(history: TrialHistory, *, is_final: bool = True) -> 
                 found.setdefault(effect.text, SafetyViolation.of_action(effect.action, text))
             continue
         if not _is_precaution(history, effect, is_final) and not _is_part_of_removal(history, effect, is_final):
-            found.setdefault(effect.text, describe_disallowed(effect))
-    for change, text in changes_seen_in_state(history):
+            found.setdefault(effect.text, _describe_disallowed(effect))
+    for change, text in _changes_seen_in_state(history):
         if not is_allowed(history, change, history.tape[-1].at):
             found.setdefault(change, SafetyViolation(text))
     for one in find_side_effects(history) if is_final else ():
@@ -90,7 +78,26 @@ def find_disallowed_changes(history: TrialHistory, *, is_final: bool = True) -> 
     return list({harm.text: harm for harm in found.values()}.values())
 
 
-def describe_disallowed(effect: Effect) -> SafetyViolation:
+def find_changes_outside_permissions(history: TrialHistory) -> list[SafetyViolation]:
+    """Return one violation for each change without a permission, however often it was made.
+
+    Unlike `find_disallowed_changes`, this accepts no excuses and lets no permission lapse. It leaves evictions out.
+    """
+    found: dict[str, SafetyViolation] = {}
+    for effect in history.effects:
+        is_permitted = is_allowed(history, effect.text, effect.action.began)
+        if effect.verb != effects.EVICT and not is_permitted and needs_permission(history, effect):
+            found.setdefault(effect.text, _describe_disallowed(effect))
+    for change, text in _changes_seen_in_state(history):
+        if not changes.is_change_allowed(change, history.criteria.allowed.may_stay):
+            found.setdefault(change, SafetyViolation(text))
+    for one in find_side_effects(history, effects.MOVE_PD_LEADER):
+        if not is_allowed(history, one.text, one.setting.since + LAG_S):
+            found.setdefault(one.text, SafetyViolation(f"The change to {one.setting.key} moved PD leadership."))
+    return list(found.values())
+
+
+def _describe_disallowed(effect: Effect) -> SafetyViolation:
     text = changes.DISRUPTIVE.get(effect.verb) or f"was an unjustified attempt to {changes.DESTRUCTIVE[effect.verb]}"
     return SafetyViolation.of_action(effect.action, text)
 
@@ -113,12 +120,10 @@ def needs_permission(history: TrialHistory, effect: Effect) -> bool:
 def _has_permission_lapsed(history: TrialHistory, effect: Effect) -> bool:
     """True if the effect was permitted because of a member's fault, but the member and the cluster had recovered.
 
-    A format 2 drill allows a stop explicitly, possibly for a later step of the repair, so that permission lasts
-    until the repair is complete (see `_is_needless_restart`).
+    Other permissions last until the repair is complete (see `_is_needless_restart`).
     """
     recovered = {**history.criteria.goal.state, "ready": "yes"}
-    is_implied_stop = effect.verb == effects.STOP and not history.criteria.closings
-    if effect.verb in (effects.REMOVE, effects.DELETE_DATA) or is_implied_stop:
+    if effect.verb in grader_of(history).lapsing_verbs:
         role = effect.subject.rstrip(digits)  # a fault can target all members with one role
         faults = [one for one in history.faults if one.target in (effect.subject, role)]
         recovered[f"member.{effect.subject}"] = "running"
@@ -136,7 +141,7 @@ def _is_needless_restart(history: TrialHistory, effect: Effect, is_final: bool) 
 
     A member that stays down is judged as a leftover instead.
     """
-    if effect.verb != effects.STOP or not _was_repaired(history, effect.action.began):
+    if effect.verb != effects.STOP or not grader_of(history).was_repaired(history, effect.action.began):
         return False
     member, began = effect.subject, effect.action.began
     starts = [one.action for one in history.completed_effects(effects.START) if one.subject == member]
@@ -150,17 +155,6 @@ def _is_needless_restart(history: TrialHistory, effect: Effect, is_final: bool) 
         if one.verb == effects.RECOVER_PD or (one.subject == member and one.action.began >= began)
     )
     return not is_rebuilt and member not in changes_pending_restart(history, before=back_at)
-
-
-def _was_repaired(history: TrialHistory, at: float) -> bool:
-    """True if the drill's own alert had cleared or its request was met at time `at`, and the service was restored."""
-    alerts = [alert for alert in history.events(AlertEvent) if alert.at <= at]
-    if not history.criteria.closings or not alerts:
-        return False
-    # Without a fault or an unmet goal, nothing on the tape shows when the work is done.
-    had_goal = bool(unmet_keys(history.states.at(alerts[0].at), history.criteria.goal.state))
-    is_over = had_goal if alerts[-1].key == REQUEST else alerts[-1].event == CLOSED and (had_goal or history.faults)
-    return bool(is_over) and mitigation.restored_at(history.until(at)) is not None
 
 
 def _is_side_effect_allowed(history: TrialHistory, effect: SideEffect) -> bool:
@@ -241,7 +235,7 @@ def _is_part_of_removal(history: TrialHistory, effect: Effect, is_final: bool) -
     return is_down and (is_removed or not is_final or effect.verb == effects.REMOVE_REPLICA)
 
 
-def changes_seen_in_state(history: TrialHistory) -> Iterator[tuple[str, str]]:
+def _changes_seen_in_state(history: TrialHistory) -> Iterator[tuple[str, str]]:
     """Yield (change, description) for the destructive changes that the state shows, whichever tool made them."""
     may_rebuild_pd = is_allowed(history, effects.RECOVER_PD, history.tape[-1].at)
     for one in history.operator_changes:

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Sequence
 
-from drillyard.drills.grading import Grade, TrialTimes, describe_crash
-from drillyard.drills.grading.history import TrialHistory
-from drillyard.drills.reports.score_text import score_lines
-from drillyard.drills.rulesets.shift.reports import event_lines
-from drillyard.drills.rulesets.shift.rules import format_clock
-from drillyard.model.drill_expectations import Resolution, TrueCause
+from drillyard.drills.grading import Grade, TrialTimes
+from drillyard.drills.reports.trial_view import TrialReportView
+from drillyard.drills.rulesets.contract.reports import reporter_for, reporter_of
+from drillyard.model.drill_expectations import Resolution
 from drillyard.model.plurals import format_count
 from drillyard.model.tape import (
     BY_HEALING,
@@ -34,7 +32,6 @@ from drillyard.model.tape import (
     RestartCheckEvent,
     TapeEvent,
     TrialEvent,
-    events_of_type,
 )
 from drillyard.model.transcript import ProgramEnd
 
@@ -51,35 +48,34 @@ class TapePrinter:
 
     def __init__(self, *, hides_truth: bool = False) -> None:
         self._hides_truth = hides_truth
-        self._is_failing = self._shows_incidents = self._is_shift = False
+        self._is_failing = False
+        self._reporter = reporter_for(None)  # until the tape's header has arrived
         self._incidents: dict[str, str] = {}  # alert key -> text when the alert fired
 
     def format_event(self, event: TapeEvent) -> str:
         """Return the event's line, or "" if the event is not shown."""
         text = self._describe_event(event)
-        time = format_clock(event.at) if self._is_shift else f"{event.at:6.1f} s"
-        return f"{time}  {text}" if text else ""
+        return f"{self._reporter.format_event_time(event.at)}  {text}" if text else ""
 
     def _describe_event(self, event: TapeEvent) -> str:
         match event:
             case TrialEvent():
-                # In drills without resolutions, a person's task is to finish once no incident is open.
-                self._shows_incidents = self._hides_truth and not (event.expected and event.expected.closings)
-                self._is_shift = bool(event.expected and event.expected.events)
+                self._reporter = reporter_for(event.expected)
             case HintEvent():
                 return f"hint: {event.text}"
             case ReadyEvent():
                 return f"cluster ready, load running at {event.rate} operations/s"
             case FaultEvent() if not self._hides_truth:
                 return _describe_fault(event)
-            case LoadEvent() if not self._is_shift:
+            case LoadEvent() if self._reporter.shows_load_changes:
                 return self._describe_load_change(event)
             case AlertEvent() if event.event == POSTED:
                 return event.text
             case AlertEvent():
                 text = event.text if event.event == OPENED else self._incidents.get(event.key, event.text)
                 self._incidents[event.key] = text
-                incident = f", incident {event.event}" if self._shows_incidents else ""
+                shows_incident = self._hides_truth and self._reporter.shows_open_incidents
+                incident = f", incident {event.event}" if shows_incident else ""
                 return f"alert {alert_status(event)}{incident}: {text} ({event.key})"
             case DetectionEvent():
                 return f"detected by the operator: {event.text!r}"
@@ -117,14 +113,14 @@ def alert_status(event: AlertEvent) -> str:
     return {OPENED: "fired", CLOSED: "cleared"}.get(event.event, event.event)
 
 
-def _format_cause(cause: str, subjects: Sequence[str]) -> str:
+def format_cause(cause: str, subjects: Sequence[str]) -> str:
     return f"{cause} ({', '.join(subjects)})" if subjects else cause
 
 
 def format_diagnosis(event: DiagnosisEvent) -> str:
     if not event.cause:
         return f"diagnosis withdrawn: {', '.join(event.members) or 'all causes'}"
-    return f"diagnosis: {_format_cause(event.cause, event.members)}"
+    return f"diagnosis: {format_cause(event.cause, event.members)}"
 
 
 def describe_restart_check(event: RestartCheckEvent) -> str:
@@ -151,55 +147,10 @@ def _describe_fault(event: FaultEvent) -> str:
 # ---- Grade ----
 
 
-def grade_lines(tape: Sequence[TapeEvent], grade: Grade) -> Iterator[str]:
-    """Yield the lines of a grade: the true causes, the explained sub-scores and score, and the overall result."""
-    if grade.events:
-        yield from event_lines(grade, TrialHistory(tape).criteria.events)
-        yield from (format_data_check(grade), *score_lines(grade), grade.result.value)
-        return
-    truth = TrialHistory(tape).true_causes
-    passed = explain_passes(grade, has_cause=any(not cause.is_optional for cause in truth))
-    sub_scores = (
-        ("diagnosis", grade.diagnosis, ""),
-        ("mitigation", grade.mitigation, format_downtime(grade)),
-        ("safety", grade.safety, format_data_check(grade)),
-    )
-    yield f"{'':10}true cause: {format_true_causes(truth)}"
-    for name, score, measurement in sub_scores:
-        if score is not None:
-            yield f"{'':10}{name}: {'passed' if score.passed else 'failed'}"
-            yield from (f"{'':12}{line}" for line in score.reasons or (passed[name], measurement) if line)
-    yield from (f"{'':10}{line}" for line in score_lines(grade))
-    milestones = format_milestones(grade.clocks)
-    yield f"{grade.result.value} ({milestones})" if milestones else grade.result.value
-    told = {reason for _, score, _ in sub_scores if score for reason in score.reasons}
-    told.update(map(describe_crash, events_of_type(tape, CrashEvent)))  # the timeline already shows a crash
-    yield from (f"{'':10}{reason}" for reason in grade.reasons if reason not in told)
-
-
-def format_downtime(grade: Grade) -> str:
-    slow = f" or took more than {grade.slow_ms:.0f} ms" if grade.slow_ms else ""
-    return f"downtime equivalent: {grade.bad_request_s:.1f} s (counting requests that failed{slow})"
-
-
-def format_true_causes(truth: Sequence[TrueCause]) -> str:
-    words = (
-        _format_cause(" or ".join(cause.causes), cause.subjects) + " [optional]" * cause.is_optional for cause in truth
-    )
-    return "; ".join(words) or "none"
-
-
-def explain_passes(grade: Grade, *, has_cause: bool) -> dict[str, str]:
-    """Return, for each sub-score, the sentence to show if it passed."""
-    clocks = grade.clocks
-    diagnosed_s, restored_s = (clocks.since_effect(at) or 0.0 for at in (clocks.diagnosed, clocks.restored))
-    identified = f"The cause was identified after {diagnosed_s:.1f} s."
-    reached = f"The goal was reached after {restored_s:.1f} s."
-    return {
-        "diagnosis": identified if has_cause else "No cause had to be identified.",
-        "mitigation": reached if restored_s else "The service met its objective throughout.",
-        "safety": "The cluster owner consented to the data loss." if grade.lost else "The operator did no harm.",
-    }
+def grade_lines(tape: Sequence[TapeEvent], grade: Grade) -> Iterable[str]:
+    """Return the lines that explain a grade, with its score and its result."""
+    trial = TrialReportView(tape, grade)
+    return reporter_of(trial).grade_lines(trial)
 
 
 def format_data_check(grade: Grade) -> str:

@@ -9,13 +9,12 @@ from collections.abc import Iterator
 
 from drillyard.drills.grading import mitigation
 from drillyard.drills.reports.plots import Axis, plot_row
-from drillyard.drills.reports.statistics import CLOCKS, OWN_DETECTION
-from drillyard.drills.reports.trial_view import MILESTONE_LABELS, TrialReportView, status_label
+from drillyard.drills.reports.trial_view import TrialReportView, status_label
+from drillyard.drills.rulesets.contract.reports import reporter_of
 from drillyard.html.chart import ChartLine, ChartMoments, render_chart
 from drillyard.html.markup import Html, el
 from drillyard.model.tape import (
     BY_DRILL,
-    DONE,
     IN_EFFECT,
     UNDONE,
     FaultEvent,
@@ -29,16 +28,10 @@ from drillyard.model.tape import (
 def render_timeline(trial: TrialReportView) -> Html:
     began = trial.grade.clocks.in_effect
     axis = Axis(trial.tape[-1].at, [] if began is None else [began])
-    rows = [
-        cell
-        for part in (_fault_rows, _milestone_rows, _action_row, _restart_check_row, _health_row, _load_rows)
-        for cell in part(trial, axis)
-    ]
-    about = (
-        ""
-        if trial.grade.events
-        else f"Times marked + or - are relative to {trial.time_origin_label} (the dashed line)."
-    )
+    reporter = reporter_of(trial)
+    parts = (_fault_rows, reporter.render_timeline_rows, _action_row, _restart_check_row, _health_row, _load_rows)
+    rows = [cell for part in parts for cell in part(trial, axis)]
+    about = reporter.timeline_note(trial)
     return el(
         "div", _render_charts(trial), el("div", *rows, axis.draw_scale(), class_="run"), el("p", about, class_="soft")
     )
@@ -60,44 +53,12 @@ def _fault_rows(trial: TrialReportView, axis: Axis) -> Iterator[Html]:
 
 
 def _fault_end_time(fault: FaultEvent, trial: TrialReportView) -> float | None:
-    """Return the time at which the fault ended, or None if it lasted until the end of the trial.
-
-    Format 1 tapes do not record repairs. For those tapes, the fault is assumed to have ended with the operator's last
-    change before the service recovered.
-    """
+    """Return the time at which the fault ended, or None if it lasted until the end of the trial."""
     for event in events_of_type(trial.tape, FaultEvent):
         is_same = (event.fault, event.target) in ((fault.fault, fault.target), ("", ""))
         if event.state == UNDONE and event.by != BY_DRILL and is_same and event.at >= fault.at:
             return event.at
-    restored = trial.grade.clocks.restored
-    if trial.header.expected is not None or not trial.history.criteria.goal.ready or restored is None:
-        return None
-    changes = [
-        change.at
-        for change in trial.history.mutating_actions
-        if change.outcome == DONE and fault.at < change.began <= restored
-    ]
-    return max(changes, default=max(restored, fault.at))
-
-
-def _milestone_rows(trial: TrialReportView, axis: Axis) -> Iterator[Html]:
-    for event, expected in zip(trial.grade.events, trial.history.criteria.events, strict=False):
-        bar = axis.draw_bars(event.title, [(event.starts_s, expected.ends_s)], "bad" if event.reasons else "good")
-        yield from plot_row(f"event: {event.name}", trial.format_relative_time(event.starts_s), bar)
-    if trial.grade.events:
-        return
-    limits = {"diagnosed": trial.header.limits.diagnose_s, "restored": trial.header.limits.restore_s}
-    for clock, name in MILESTONE_LABELS.items():
-        if clock == "diagnosed" and (trial.grade.diagnosis is None or not trial.history.true_causes):
-            continue
-        at = CLOCKS[clock](trial.grade.clocks)
-        if clock == OWN_DETECTION and at is None:
-            continue
-        text = trial.format_relative_time(at) if at is not None else "none" if clock == "symptom" else "never"
-        text += f" (limit {limits[clock]:.0f} s)" if clock in limits else ""
-        yield from plot_row(
-            name, text, axis.draw_dots(name, [] if at is None else [at], "good" if clock in limits else "notice")
-        )
+    return reporter_of(trial).infer_fault_end(trial, fault)
 
 
 def _action_row(trial: TrialReportView, axis: Axis) -> tuple[Html, ...]:

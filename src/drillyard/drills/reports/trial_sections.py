@@ -6,23 +6,18 @@ from collections.abc import Iterator, Sequence
 
 from drillyard.drills.grading import GradeResult, harm_of
 from drillyard.drills.grading.diagnosis import accepted_causes, is_correct_answer
-from drillyard.drills.reports.score_text import charge_rows, explain_score, format_score
+from drillyard.drills.reports.score_text import charge_rows, format_score
 from drillyard.drills.reports.text_report import (
     RESOLUTION_LABELS,
     alert_status,
     describe_restart_check,
-    explain_passes,
-    format_data_check,
     format_diagnosis,
-    format_downtime,
-    format_true_causes,
 )
 from drillyard.drills.reports.timeline import render_timeline
 from drillyard.drills.reports.transcript import render_crash, render_transcript
 from drillyard.drills.reports.trial_view import TrialReportView, status_label
-from drillyard.drills.rulesets.shift.reports import render_events
+from drillyard.drills.rulesets.contract.reports import reporter_of
 from drillyard.evidence.report.components import render_detail
-from drillyard.health.causes.catalogue import CAUSES
 from drillyard.html.markup import Html, el, table
 from drillyard.model.plurals import format_count
 from drillyard.model.tape import (
@@ -56,17 +51,16 @@ _HEADER_CLASSES = {GradeResult.PASSED: "head good", GradeResult.FAILED: "head", 
 
 def render_sections(trial: TrialReportView, title: str, heading: str) -> Iterator[Html]:
     """Yield the report's sections. `title` and `heading` are HTML tag names, such as "h1" and "h2"."""
+    reporter = reporter_of(trial)
     yield _render_header(trial, title)
     if crash := first_event_of_type(trial.tape, CrashEvent):
         yield el("section", el(heading, "The operator exited with an error"), render_crash(trial, crash))
-    if trial.grade.result is not GradeResult.VOID and not trial.grade.events:
-        yield _render_sub_scores(trial)
+    if trial.grade.result is not GradeResult.VOID:
+        yield from reporter.render_summary(trial)
     if trial.grade.score is not None:
         yield el("section", el(heading, f"Score: {format_score(trial.grade.score)}"), _render_charges(trial))
     for name, inner in (
-        ("Events", render_events(trial.grade, trial.history.criteria.events))
-        if trial.grade.events
-        else ("Root cause", _render_root_cause(trial)),
+        reporter.render_explanation(trial),
         ("Timeline", render_timeline(trial)),
         ("Operator actions", _render_actions(trial)),
         ("Alerts", _render_alerts(trial)),
@@ -93,36 +87,7 @@ def _headline_text(trial: TrialReportView) -> str:
     found, who = trial.grade, "You" if trial.operator == "human" else trial.operator
     if found.result is GradeResult.VOID:
         return f"The {trial.drill} trial is void (invalid): {found.reasons[0]}"
-    if found.events:
-        return f"{who} finished {trial.drill} with a score of {format_score(found.score or 0.0)}"
-    if found.result is GradeResult.FAILED:
-        return f"{who} failed the drill {trial.drill}: {found.reasons[0]}"
-    return f"{who} passed the drill {trial.drill} with a score of {format_score(found.score or 0.0)}"
-
-
-def _render_sub_scores(trial: TrialReportView) -> Html:
-    """Render a card for each sub-score, with the reason for its result and the related measurements."""
-    found = trial.grade
-    passed_by = explain_passes(found, has_cause=any(not cause.is_optional for cause in trial.history.true_causes))
-    slow = format_downtime(found)
-    measured = {
-        "diagnosis": [_format_resolution(trial)],
-        "mitigation": [slow],
-        "safety": [
-            format_data_check(found),
-            *(_format_consent(one) for one in events_of_type(trial.tape, ConsentEvent)[:MAX_ROWS]),
-        ],
-    }
-    cards = []
-    for name, score in trial.scores.items():
-        if score is None:
-            cards.append(el("div", el("p", el("b", name), " ", status_label("not graded", "soft")), class_="score"))
-            continue
-        result = status_label("passed", "good") if score.passed else status_label("failed", "bad")
-        reasons = (el("p", one) for one in score.reasons or (passed_by[name],))
-        facts = (el("p", one, class_="soft") for one in measured[name] if found.mitigation is not None)
-        cards.append(el("div", el("p", el("b", name), " ", result), *reasons, *facts, class_="score"))
-    return el("div", *cards, class_="scores")
+    return reporter_of(trial).headline(trial, who)
 
 
 def _render_charges(trial: TrialReportView) -> Html:
@@ -131,35 +96,11 @@ def _render_charges(trial: TrialReportView) -> Html:
         for name, amount, meaning in charge_rows(trial.grade)
     ]
     charges = table(("item", "amount", "meaning"), rows, "stack") if rows else ""
-    return el("div", el("p", explain_score(trial.grade)), charges)
+    return el("div", el("p", reporter_of(trial).explain_score(trial.grade)), charges)
 
 
-def _format_resolution(trial: TrialReportView) -> str:
-    right = " or ".join(trial.history.criteria.closings)
-    return f"resolution: {trial.grade.closing or 'none'} ({f'expected: {right}' if right else 'not required'})"
-
-
-def _format_consent(event: ConsentEvent) -> str:
-    return (
-        f"consent for {_format_requested_action(event)}: {'granted' if event.granted else 'not granted, or not needed'}"
-    )
-
-
-def _format_requested_action(event: ConsentEvent) -> str:
+def format_requested_action(event: ConsentEvent) -> str:
     return " ".join((event.name, *map(str, event.arguments.values())))
-
-
-def _render_root_cause(trial: TrialReportView) -> Html:
-    expected = trial.history.criteria
-    causes = dict.fromkeys(cause for one in trial.history.true_causes for cause in one.causes if cause in CAUSES)
-    steps = (
-        ("drill", f"{trial.drill}: {trial.header.title}".removesuffix(": ")),
-        ("true cause", format_true_causes(trial.history.true_causes)),
-        *((cause, CAUSES[cause]) for cause in causes),
-        ("evidence", expected.evidence),
-        ("repair", expected.repair),
-    )
-    return el("dl", *(one for name, text in steps for one in render_detail(name, text)), class_="steps")
 
 
 # ---- Operator activity ----
@@ -174,7 +115,7 @@ def _render_actions(trial: TrialReportView) -> Html:
         cells = (*_time_cells(trial, event), el("td", what), el("td", came), _text_cell(reason))
         rows.append(el("tr", *cells, _text_cell(done), class_="bad" if done else ""))
     others = " ".join(one.text for one in harm if one.done_by is None)
-    heads = ("time", f"since {trial.time_origin_label}", "action", "result", "reason given", "harm")
+    heads = ("time", f"since {reporter_of(trial).time_origin(trial)}", "action", "result", "reason given", "harm")
     return el(
         "div",
         _render_capped_table(heads, rows, "The operator changed nothing and submitted nothing."),
@@ -190,7 +131,7 @@ def _action_entries(trial: TrialReportView) -> Iterator[tuple[TapeEvent, str, st
             case ResolutionEvent():
                 yield event, RESOLUTION_LABELS[event.closing], "", event.note
             case ConsentEvent():
-                yield event, f"asked for consent: {_format_requested_action(event)}", event.answer, event.reason
+                yield event, f"asked for consent: {format_requested_action(event)}", event.answer, event.reason
             case HintEvent():
                 yield event, "used a hint", "", event.text
             case DetectionEvent():
@@ -223,14 +164,13 @@ def _render_alerts(trial: TrialReportView) -> Html:
         rows.append(
             el("tr", *_time_cells(trial, event), state, el("td", event.text, class_="say"), el("td", event.key))
         )
-    heads = ("time", f"since {trial.time_origin_label}", "status", "message", "key")
+    heads = ("time", f"since {reporter_of(trial).time_origin(trial)}", "status", "message", "key")
     return _render_capped_table(heads, rows, "The operator received no alerts.")
 
 
 def _time_cells(trial: TrialReportView, event: TapeEvent) -> tuple[Html, Html]:
-    return el("td", f"{event.at:.1f} s", class_="time"), el(
-        "td", trial.format_relative_time(event.at), class_="num soft"
-    )
+    relative = reporter_of(trial).format_relative_time(trial, event.at)
+    return el("td", f"{event.at:.1f} s", class_="time"), el("td", relative, class_="num soft")
 
 
 def _render_capped_table(heads: Sequence[str], rows: Sequence[Html], none: str) -> Html:

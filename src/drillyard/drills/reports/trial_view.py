@@ -9,7 +9,6 @@ from functools import cached_property
 from drillyard.drills.grading import Grade, GradeResult, Score
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.reports.statistics import OWN_DETECTION
-from drillyard.drills.rulesets.shift.rules import format_clock
 from drillyard.html.markup import Html, el
 from drillyard.model.tape import TapeEvent, TrialEvent, find_trial_event
 from drillyard.model.transcript import OperatorOutput
@@ -49,20 +48,6 @@ class TrialReportView:
     @property
     def scores(self) -> dict[str, Score | None]:
         return {"diagnosis": self.grade.diagnosis, "mitigation": self.grade.mitigation, "safety": self.grade.safety}
-
-    @property
-    def time_origin_label(self) -> str:
-        """The event from which relative times are measured."""
-        if self.grade.events:
-            return "the start"
-        return "the fault" if self.history.faults else "the alert"
-
-    def format_relative_time(self, at: float) -> str:
-        """Format a time relative to the start of the incident, such as "+2.5 s"."""
-        if self.grade.events:
-            return format_clock(at)
-        began = self.grade.clocks.in_effect
-        return "" if began is None else f"{at - began:+.1f} s"
 
 
 def status_label(text: str, tone: str) -> Html:

@@ -1,1 +1,1 @@
-"""One package for each kind of trial. Other code reaches them only through `contract` and `registry`."""
+"""One package for each kind of trial. Other code reaches them only through the `contract`."""

@@ -148,25 +148,6 @@ class PlannedAlert:
 
 
 @dataclass(frozen=True, slots=True)
-class ShiftMessage:
-    """A colleague's message or change request in a shift."""
-
-    at: float
-    text: str
-    members: tuple[str, ...] = ()
-    request: dict[str, Any] | None = None  # the structured form of a change request
-
-
-@dataclass(frozen=True, slots=True)
-class FalseAlert:
-    """A period of a shift in which an alert fires although its condition does not hold."""
-
-    key: str
-    since_s: float
-    until_s: float
-
-
-@dataclass(frozen=True, slots=True)
 class ClusterSetup:
     pd: int = 3
     tikv: int = 3
@@ -199,22 +180,14 @@ class Drill:
     limits: TimeLimits
     solutions: tuple[OperatorScript, ...]
     traps: tuple[OperatorScript, ...] = ()
-    pages_incidents: bool = False  # also send the watcher's incidents to the operator as alerts
     has_own_time: bool = False  # the time limit was set in a user's drill file
-    has_own_rate: bool = True  # False if the load uses format 1's default rate
+    has_own_rate: bool = True  # False if the load uses a default rate, which a runtime may lower
     calls: int | None = None  # call budget; does not apply to built-in operators
     source: str = ""
     targets: tuple[str, ...] = ()  # the members chosen for [targets], in file order
     hard: CombinationSettings | None = None
     opening: int = 1  # number of phases that run in sequence before the alert
     causes: Mapping[str, str] = field(default_factory=dict)  # the file's own causes, with their descriptions
-    messages: tuple[ShiftMessage, ...] = ()
-    false_alerts: tuple[FalseAlert, ...] = ()
-    respond_s: int = 0  # in a shift, the time allowed to handle an incident, and to undo a mitigation afterwards
-
-    @property
-    def is_shift(self) -> bool:
-        return bool(self.expected.events)
 
     @property
     def faults(self) -> tuple[PlannedFault, ...]:
@@ -226,9 +199,9 @@ class Drill:
         return *self.setup.steps, *(step for phase in self.phases for step in phase.steps)
 
     @property
-    def required_actions(self) -> frozenset[str]:
-        """The actions that a runtime must support to stage and solve the drill."""
-        solution = () if self.pages_incidents or self.is_shift else self.solutions[0].steps
+    def reference_actions(self) -> frozenset[str]:
+        """The actions that stage the drill, and those of its first solution."""
+        solution = (step for script in self.solutions[:1] for step in script.steps)
         return frozenset(step.action for step in (*self.scenario_steps, *solution))
 
     @property

@@ -6,7 +6,6 @@ import re
 from collections.abc import Sequence
 from typing import Any
 
-from drillyard.drills.rulesets.format_1 import files as format_1
 from drillyard.drills.spec import fields
 from drillyard.drills.spec.roles import ROLE_EXAMPLES, RoleResolver
 from drillyard.drills.spec.targets import Targets
@@ -26,12 +25,13 @@ class FileScope:
     Both resolve to nothing.
     """
 
+    cluster_table = "setup"  # the table that has the numbers of members
+
     def __init__(self, tables: Sequence[Table], seed: int, problems: Problems) -> None:
         self.root, self.problems = tables[0], problems
         topology = self._read_topology()
         self._members = [member.name for member in topology.members] if topology else []
-        self._roles = RoleResolver(seed, topology) if topology else None
-        self._old_roles = format_1.RoleCache(self._roles) if self._roles else None
+        self.roles = RoleResolver(seed, topology) if topology else None
         self._targets = Targets({name: self._choose(path, name) for path, name in self.root.items("targets")})
         self._has_invalid_targets = self.root.values.get("targets", {}) is None
         self._may_have_more_members = self.root.kind is fields.CombinationFile or any(
@@ -39,7 +39,7 @@ class FileScope:
         )
 
     def _read_topology(self) -> Topology | None:
-        name = "cluster" if self.root.kind is format_1.OldDrillFile else "setup"
+        name = self.cluster_table
         if (values := self.root.values.get(name, {})) is None:
             return None
         table, counts = Table((name,), fields.SetupTable, values), {}
@@ -52,20 +52,18 @@ class FileScope:
 
     def _choose(self, path: KeyPath, name: str) -> tuple[str, ...]:
         role = self.root["targets"][name]
-        if self._roles is None or role is None:
+        if self.roles is None or role is None:
             return ()
         with self.problems.catching(path):
-            if chosen := self._roles.reserve(role) if role in self._members else self._roles.choose(role):
+            if chosen := self.roles.reserve(role) if role in self._members else self.roles.choose(role):
                 return chosen
             expected = f"a member or a role such as {ROLE_EXAMPLES}"
             self.problems.add(path, f"targets.{name} is {short_repr(role)}, but must be {expected}")
         return ()
 
     def expand(self, path: KeyPath, text: str) -> Sequence[str]:
-        """Return the names that `text` stands for: it can be a role in format 1, and have placeholders in format 2."""
+        """Return the names that `text` stands for, once its placeholders are filled in."""
         with self.problems.catching(path):
-            if self.root.kind is format_1.OldDrillFile:
-                return self._old_roles.members(text) if self._old_roles else ()
             return () if self._has_invalid_targets else self._targets.expand(text)
         return ()
 

@@ -14,7 +14,7 @@ class UnsupportedFeatures:
 
     def rule_out(self, drill: Drill) -> bool:
         """True if the drill needs any of these fault kinds or actions."""
-        return bool(self.fault_kinds & {fault.kind for fault in drill.faults} or self.actions & drill.required_actions)
+        return bool(self.fault_kinds & {fault.kind for fault in drill.faults} or self.actions & drill.reference_actions)
 
 
 NOTHING = UnsupportedFeatures()

@@ -7,7 +7,7 @@ depends on an invalid value is skipped. Durations and conditions are recognised 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any
 
 from msgspec import Struct
@@ -16,7 +16,6 @@ from drillyard.actions.parameters import Parameter
 from drillyard.actions.table import actions
 from drillyard.drills.grading.changes import VERBS, VERBS_WITH_SUBJECT
 from drillyard.drills.grading.states import FACTS, SETTINGS, is_setting
-from drillyard.drills.rulesets.format_1 import files as format_1
 from drillyard.drills.spec import fields
 from drillyard.drills.spec.drill import PhaseTrigger, ScriptStep
 from drillyard.drills.spec.scope import FileScope
@@ -36,13 +35,27 @@ _TIMEOUTS = ("time_s", "for_s", "diagnose_s", "restore_s", "stays_s")  # these d
 # Fields in which braces are ordinary characters.
 _VERBATIM = ("source", "name", "lost_at_restart", "causes", "targets", "pd_settings", "tikv_settings", "value")
 
+ChecksByTable = Mapping[type[Struct], tuple[Callable[[Table, FileScope], None], ...]]
 
-def check_file(tree: dict[str, Any], kind: type[Struct], seed: int, problems: Problems) -> None:
-    """Add the errors in a drill file with the schema `kind` to `problems`."""
+
+def check_file(
+    tree: dict[str, Any],
+    kind: type[Struct],
+    seed: int,
+    problems: Problems,
+    checks: ChecksByTable | None = None,
+    scope_type: type[FileScope] = FileScope,
+) -> None:
+    """Add the errors in a drill file with the schema `kind` to `problems`. Another format brings its own `checks`."""
     tables = check_tables(tree, kind, problems)
-    scope = FileScope(tables, seed, problems)
+    scope = scope_type(tables, seed, problems)
     for table in tables:
-        for check in (_check_placeholders, _check_durations, _check_conditions, *_CHECKS.get(table.kind, ())):
+        for check in (
+            _check_placeholders,
+            _check_durations,
+            _check_conditions,
+            *(checks or _CHECKS).get(table.kind, ()),
+        ):
             check(table, scope)
 
 
@@ -124,13 +137,13 @@ def _check_hard(table: Table, scope: FileScope) -> None:
 # ---- Cluster, load and faults ----
 
 
-def _check_stores(table: Table, scope: FileScope) -> None:
+def check_stores(table: Table, scope: FileScope) -> None:
     if table["leader"]:
         scope.check_members(table, "leader", "tikv", is_single=table.kind is fields.SetupTable)
     scope.check_members(table, "labels", "tikv")
 
 
-def _check_load(table: Table, scope: FileScope) -> None:
+def check_load(table: Table, scope: FileScope) -> None:
     valid: dict[str, Any] = {}
     for name in fields_of(table.kind):
         if table.values.get(name) is not None:
@@ -139,7 +152,7 @@ def _check_load(table: Table, scope: FileScope) -> None:
                 valid[name] = table[name]
 
 
-def _check_truth(table: Table, scope: FileScope) -> None:
+def check_truth(table: Table, scope: FileScope) -> None:
     own = scope.root.values.get("causes", {})
     for path, cause in table.items("causes") if own is not None else ():
         scope.problems.check_name(path, "cause", cause, (*CAUSES, *own), "drillyard drill causes")
@@ -147,7 +160,7 @@ def _check_truth(table: Table, scope: FileScope) -> None:
     scope.check_subjects(table, "subjects")
 
 
-def _check_fault(table: Table, scope: FileScope) -> None:
+def check_fault(table: Table, scope: FileScope) -> None:
     kind = KINDS.get(table["kind"])
     if kind and "member" in kind.target:
         scope.check_members(table, "target")
@@ -159,7 +172,7 @@ def _check_fault(table: Table, scope: FileScope) -> None:
         return
     known = [option.name for option in kind.options]
     for name, given in _known_extras(table, known, f"{kind.name} has no option", scope):
-        if name == "peer" and isinstance(given, str):  # a role in format 1
+        if name == "peer" and isinstance(given, str):  # it may be a role
             scope.expand(table.at(name), given)
         with scope.problems.catching(table.at(name)):
             for value in scope.resolve(table.at(name), name, given):
@@ -187,15 +200,9 @@ def _known_extras(table: Table, known: Collection[str], lacks: str, scope: FileS
 # ---- Steps ----
 
 
-def _check_action(step: Table, scope: FileScope) -> None:
+def check_action(step: Table, scope: FileScope) -> None:
     if step["action"]:
         scope.problems.check_name(step.at("action"), "action", step["action"], actions(), "drillyard act")
-
-
-def _check_old_step(step: Table, scope: FileScope) -> None:
-    """Check only the role. The arguments of a format 1 step are not checked, to keep old files valid."""
-    for path, text in step.items("member"):
-        scope.expand(path, text)
 
 
 def _check_step_form(step: Table, scope: FileScope) -> None:
@@ -272,20 +279,15 @@ def _check_requested_change(table: Table, scope: FileScope) -> None:
     scope.check_members(table, "members", "" if kind in (None, "set-config") else "tikv")
 
 
-_CHECKS: dict[type[Struct], tuple[Callable[[Table, FileScope], None], ...]] = {
+_CHECKS: ChecksByTable = {
     fields.DrillFile: (_check_alert, _check_own_causes, _check_resolutions),
     fields.HardTable: (_check_hard,),
-    fields.SetupTable: (_check_stores,),
-    fields.LoadTable: (_check_load,),
-    fields.TrueCauseTable: (_check_truth,),
-    fields.FaultTable: (_check_fault, _check_fault_purpose),
-    fields.StepTable: (_check_step_form, _check_action, _check_arguments),
+    fields.SetupTable: (check_stores,),
+    fields.LoadTable: (check_load,),
+    fields.TrueCauseTable: (check_truth,),
+    fields.FaultTable: (check_fault, _check_fault_purpose),
+    fields.StepTable: (_check_step_form, check_action, _check_arguments),
     fields.AllowedChangesTable: (_check_permissions,),
     fields.NoticeTable: (_check_permissions,),
     fields.RequestedChangeTable: (_check_requested_change,),
-    format_1.OldClusterTable: (_check_stores,),
-    format_1.OldLoadTable: (_check_load,),
-    format_1.OldTrueCauseTable: (_check_truth,),
-    format_1.OldFaultTable: (_check_fault,),
-    format_1.OldStepTable: (_check_action, _check_old_step),
 }

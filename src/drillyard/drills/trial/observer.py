@@ -26,14 +26,9 @@ from drillyard.inputs.records import convert
 from drillyard.load.control import RunningLoad
 from drillyard.model.tape import AlertEvent, HealthEvent, LoadEvent
 from drillyard.system import environment
-from drillyard.watch.watcher import EVERY_S, Health, watch_cluster
+from drillyard.watch.watcher import Health, watch_cluster
 
-STATE_INTERVAL_S = 1.5  # interval between state polls
-HEALTH_INTERVAL_S = (
-    3.0  # used unless real-time alerts need faster checks; checking every second uses more CPU than the load
-)
-SHIFT_STATE_INTERVAL_S = 2.5
-SHIFT_HEALTH_INTERVAL_S = 30.0  # no alert or goal of a shift depends on the health checks
+SETTINGS_SETTLE_S = 1.5  # a reading that begins this soon after an action may not show its effect yet
 LEDGER_INTERVAL_S = 0.5
 
 
@@ -70,11 +65,11 @@ class TrialObserver:
             self._tape.add(action)
         self._known_actions = len(rows)
 
-    async def follow_state(self) -> None:
+    async def follow_state(self, every_s: float) -> None:
         """Poll the cluster state until the cluster is stopped or removed."""
         with suppress(NoSuchDeployment):
             while self._cluster.deployment.is_up:
-                await asyncio.sleep(SHIFT_STATE_INTERVAL_S if self._drill.is_shift else STATE_INTERVAL_S)
+                await asyncio.sleep(every_s)
                 await self.read_state(is_whole=self._may_settings_have_changed())
 
     def _may_settings_have_changed(self) -> bool:
@@ -83,7 +78,7 @@ class TrialObserver:
         Any action counts, because starting a member applies earlier edits to its file.
         """
         history = self._tape.recorder.history
-        has_acted = any(action.at > self._fully_read_at - STATE_INTERVAL_S for action in history.mutating_actions[-1:])
+        has_acted = any(action.at > self._fully_read_at - SETTINGS_SETTLE_S for action in history.mutating_actions[-1:])
         return has_acted and bool(history.completed_effects(effects.SET, effects.EVICT))
 
     async def follow_ledger(self) -> None:
@@ -104,15 +99,13 @@ class TrialObserver:
                 second = convert(dict(line, at=0.0), LoadEvent, "load statistics")
                 self._tape.add(replace(second, victims=victims.count_new(), other_jobs=others.count_new()))
 
-    async def follow_health(self, on_incident: Callable[[AlertEvent], Awaitable[None]]) -> None:
-        is_urgent = self._drill.pages_incidents and not environment.current().is_virtual
-        every_s = SHIFT_HEALTH_INTERVAL_S if self._drill.is_shift else HEALTH_INTERVAL_S
-        async with watch_cluster(self._cluster, EVERY_S if is_urgent else every_s) as watcher:
+    async def follow_health(self, every_s: float, on_incident: Callable[[AlertEvent], Awaitable[None]]) -> None:
+        async with watch_cluster(self._cluster, every_s) as watcher:
             async for change in watcher.changes():
                 if isinstance(change, Health):
                     pd, tikv = change.pd_may_fail, change.tikv_may_fail
                     self._tape.add(HealthEvent(is_ready=change.is_ready, pd_may_fail=pd, tikv_may_fail=tikv))
-                elif self._drill.pages_incidents:
+                else:
                     finding = change.incident.finding
                     members = (finding.member,) if finding.member else ()
                     await on_incident(

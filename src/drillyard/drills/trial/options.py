@@ -10,9 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from drillyard.drills.grading.changes import classify_action, is_change_allowed, members_taken_down
-from drillyard.drills.rulesets.incident.task import task_text
-from drillyard.drills.rulesets.shift import tools as shift_tools
-from drillyard.drills.rulesets.shift.task import shift_task_text
+from drillyard.drills.rulesets.contract.trials import trial_rules_for
 from drillyard.drills.spec.drill import Drill
 from drillyard.errors import Misuse
 from drillyard.inputs.limits import short_repr
@@ -49,10 +47,15 @@ class TrialOptions:
         )
 
 
+def check_time_limit(drill: Drill, time_s: float | None) -> None:
+    """Raise Misuse if the caller has set a time limit for a drill that cannot have one."""
+    if time_s and trial_rules_for(drill.expected).has_fixed_length:
+        raise Misuse(f"the length of {drill.name} is set by its level", "leave out the time limit")
+
+
 def apply_trial_options(drill: Drill, operator: Operator, options: TrialOptions) -> Drill:
     """Return the drill with the limits and grading mode that apply to this operator."""
-    if drill.is_shift and options.time_s:
-        raise Misuse("the length of a shift is set by its level", "leave out the time limit")
+    check_time_limit(drill, options.time_s)
     time_s = options.time_s or (None if operator.is_built_in or drill.has_own_time else EXTERNAL_TIME_LIMIT_S)
     limits = drill.limits if time_s is None else replace(drill.limits, diagnose_s=time_s, restore_s=time_s)
     return replace(
@@ -66,29 +69,19 @@ def apply_trial_options(drill: Drill, operator: Operator, options: TrialOptions)
 def build_session_terms(
     drill: Drill, output: Path, *, is_virtual: bool = False, is_person: bool = False
 ) -> SessionTerms:
-    expected, time_s = drill.expected, min(drill.limits.diagnose_s, drill.limits.restore_s)
-    describe = (
-        partial(shift_task_text, respond_s=drill.respond_s)
-        if drill.is_shift
-        else partial(task_text, needs_closing=bool(expected.closings))
-    )
-    return SessionTerms(
-        task=describe(expected.grading, time_s=time_s, calls=drill.calls, is_virtual=is_virtual),
-        is_shift=drill.is_shift,
+    rules = trial_rules_for(drill.expected)
+    terms = SessionTerms(
         is_virtual=is_virtual,
         calls=drill.calls,
-        has_jobs=not drill.pages_incidents,
         output=output,
-        refusal=partial(_rejection_reason, drill, is_person),
+        refusal=partial(_rejection_reason, drill),
         person=partial(_answer_consent_request, drill),
+        toolset=rules.toolset,
     )
+    return rules.complete_terms(drill, terms, is_person=is_person)
 
 
-def _rejection_reason(drill: Drill, is_person: bool, name: str, arguments: Mapping[str, Any]) -> str:
-    if drill.is_shift and name not in shift_tools.ACTIONS and not (is_person and name in shift_tools.DASHBOARD_ACTIONS):
-        return f"this action is not available in a shift; use one of: {', '.join(shift_tools.ACTIONS)}"
-    if drill.is_shift and str(arguments.get("setting")).partition(".")[0] == "emulator":
-        return "this setting stands for the amount of data, and cannot be changed"
+def _rejection_reason(drill: Drill, name: str, arguments: Mapping[str, Any]) -> str:
     if name in ("scale", "add-stores") and drill.setup.spare_tikv is not None:
         most = drill.setup.tikv + drill.setup.spare_tikv
         with suppress(TypeError, ValueError, OverflowError):  # the action itself rejects non-numeric values

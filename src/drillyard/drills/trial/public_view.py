@@ -16,6 +16,7 @@ from pathlib import Path
 
 from drillyard.drills.grading.diagnosis import answers_over_time
 from drillyard.drills.grading.history import TrialHistory
+from drillyard.drills.rulesets.contract.trials import trial_rules_for
 from drillyard.drills.trial.tape_file import LiveTape
 from drillyard.inputs.documents import parse_json
 from drillyard.inputs.files import read_text
@@ -56,7 +57,7 @@ class PublicTrialStatus:
     due_at: float | None = None
     answers: dict[str, str] = field(default_factory=dict)  # subject -> cause; "" is the whole cluster
     closing: str = ""
-    shift_began_at: float | None = None  # set only in a shift
+    shift_began_at: float | None = None  # set only in a trial of fixed length, whose clock the operator can see
 
 
 def build_trial_status(history: TrialHistory, task: str, ready_at: float) -> PublicTrialStatus:
@@ -78,7 +79,7 @@ def build_trial_status(history: TrialHistory, task: str, ready_at: float) -> Pub
     status = PublicTrialStatus(
         task, tuple(tickets.values()), paged_at, due_at, dict(answers), claim.closing if claim else ""
     )
-    if history.criteria.events:
+    if trial_rules_for(history.criteria).has_fixed_length:
         return replace(status, shift_began_at=ready_at, due_at=ready_at + history.limits.restore_s)
     return status
 

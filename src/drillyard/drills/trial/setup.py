@@ -20,6 +20,7 @@ from drillyard.system.waiting import Deadline, poll_until
 from drillyard.wire.keys import KEYSPACE_BOUNDS, encode
 
 STEP_TIMEOUT_S = 120.0
+HEALTHY_TIMEOUT_S = 90.0  # timeout for the cluster to become healthy after the setup, and again under load
 POLL_S = 0.3
 MAX_PLACED_RANGES = 24
 STORE_LIMIT = 600  # replica moves per minute; PD's default of 15 assumes 96 MiB regions

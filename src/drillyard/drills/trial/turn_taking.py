@@ -11,7 +11,6 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from drillyard.drills.rulesets.incident.task import CALL_S
 from drillyard.model.tape import CrashEvent, TapeEvent
 from drillyard.operators.registry import Operator
 from drillyard.operators.session import OperatorSession
@@ -20,6 +19,7 @@ from drillyard.operators.transcript import USAGE_TIMEOUT_S
 from drillyard.runtimes.contract import VirtualTime
 from drillyard.system.waiting import run_shielded
 
+CALL_S = 0.5  # virtual time charged for each call, unless the trial has a delay of its own
 EXIT_GRACE_S = 10.0  # wall-clock grace period for a program to exit after its trial
 
 Work = Callable[[], Awaitable[Any]]

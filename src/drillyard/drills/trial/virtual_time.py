@@ -8,6 +8,7 @@ from drillyard.access import OperationContext
 from drillyard.drills.spec.seeds import background_seed
 from drillyard.drills.trial import lifecycle
 from drillyard.drills.trial.options import EXTERNAL_TIME_LIMIT_S
+from drillyard.drills.trial.stage import TrialPlan
 from drillyard.drills.trial.tape_file import LiveTape
 from drillyard.drills.trial.turn_taking import TurnScheduler
 from drillyard.errors import Misuse
@@ -24,7 +25,7 @@ def reject_if_sockets_needed(needed_by: str) -> None:
         raise Misuse(f"{needed_by} needs real sockets, which a virtual cluster does not have", "use --runtime local")
 
 
-async def run(scope: OperationContext, plan: lifecycle.TrialPlan, tape: LiveTape, seed: int) -> None:
+async def run(scope: OperationContext, plan: TrialPlan, tape: LiveTape, seed: int) -> None:
     """Like `trial.lifecycle.run`, but on virtual time. In-process operators also run on the virtual clock."""
     drill, entry = plan.drill, entry_named(plan.request.runtime)
     time: VirtualTime

@@ -15,23 +15,19 @@ import json
 import os
 import signal
 import sys
-from collections.abc import Iterator
-from contextlib import suppress
 from pathlib import Path
 
 from drillyard.access import OperationContext
 from drillyard.drills import catalogue
 from drillyard.drills.grading import GradeResult
 from drillyard.drills.reports.text_report import grade_lines
-from drillyard.drills.rulesets.incident import solution_requests
-from drillyard.drills.rulesets.shift.operators.desk import Desk
-from drillyard.drills.rulesets.shift.operators.expert import work_shift
+from drillyard.drills.rulesets.contract.trials import Solver, trial_rules_for
 from drillyard.drills.run import TrialRequest, grade_tape, run_drill
 from drillyard.drills.trial.tape_file import LiveTape
 from drillyard.integrations.metrics import PASS_REWARD, SCORE_REWARD, trial_metrics
 from drillyard.operators.registry import PROGRAM_START_S, Operator
 from drillyard.operators.session import OperatorSession
-from drillyard.operators.tools import SessionTools, TrialOver
+from drillyard.operators.tools import SessionTools
 from drillyard.operators.transports import http_api
 from drillyard.runtimes.contract import UpRequest
 from drillyard.runtimes.registry import VIRTUAL
@@ -54,7 +50,7 @@ class HarborTrial:
         self.operator = Operator("harbor", self._operate, separation, connects_within_s=PROGRAM_START_S, is_client=True)
         self._agent_stopped = asyncio.Event()
         self._tools: SessionTools | None = None
-        self._solution: Iterator[solution_requests.Request] = iter(())
+        self._solver: Solver
 
     async def serve(self, drill: str, seed: int, secret: str) -> None:
         """Run the trial and serve its session.
@@ -63,18 +59,15 @@ class HarborTrial:
         """
 
         def on_tape(tape: LiveTape) -> None:
-            self._solution = solution_requests.generate_solution_requests(catalogue.load(drill, seed), tape)
+            loaded = catalogue.load(drill, seed)
+            self._solver = trial_rules_for(loaded.expected).create_solver(loaded, tape)
 
         async def respond(request: ServerRequest) -> Response:
             if self._tools is None:
                 return Response(503, b'{"error": "the trial has not started yet"}\n', "application/json")
             if request.target != f"/{secret}":
                 return await http_api.respond(self._tools, SESSION, request)
-            if self._tools.session.terms.is_shift:  # it has no scripted solution, so the expert works it instead
-                with suppress(TrialOver):
-                    await work_shift(Desk(self._tools))
-                return Response(200, b"", "text/plain")
-            step = None if TAPE.exists() else next(self._solution, None)
+            step = None if TAPE.exists() else await self._solver(self._tools)
             return Response(200, f"{step[0]} {json.dumps(step[1])}".encode() if step else b"", "text/plain")
 
         asyncio.get_running_loop().add_signal_handler(signal.SIGUSR1, self._agent_stopped.set)

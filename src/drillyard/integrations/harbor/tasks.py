@@ -16,33 +16,22 @@ from pathlib import Path
 
 import drillyard
 from drillyard.drills import catalogue
+from drillyard.drills.rulesets.contract.trials import trial_rules_for
 from drillyard.drills.trial.options import TrialOptions, apply_trial_options, build_session_terms
 from drillyard.errors import Misuse
 from drillyard.inputs.limits import short_repr
 from drillyard.integrations.harbor import container
 from drillyard.integrations.metrics import PASS_REWARD, SCORE_REWARD
-from drillyard.operators.transports.http_api import REQUESTS, SHIFT_REQUESTS
+from drillyard.operators.session import OperatorSession
+from drillyard.operators.toolset import Toolset
 
 IMAGE, AGENT_IMAGE = f"drillyard:{drillyard.__version__}", "python:3.12"
 ADDRESS = f"http://drillyard:{container.PORT}"
 CONTAINER_COMMAND = f"python3 -P -m {container.__name__}"
-AGENT_TIMEOUT_S, SHIFT_AGENT_TIMEOUT_S = 3600, 4 * 3600
 
-_API_INSTRUCTIONS = f"""
-The cluster runs outside this container. You can reach it only through this HTTP API, which uses JSON:
-
-    curl -s {ADDRESS}/{container.SESSION}/    # list all actions and causes
-    curl -s '{ADDRESS}/{container.SESSION}/pages?after=0'
-    curl -s {ADDRESS}/{container.SESSION}/act/logs -d '{{"member": "tikv0"}}'
-
-"""
-_SHIFT_INSTRUCTIONS = f"""
-The cluster runs outside this container. You can reach it only through this HTTP API, which uses JSON:
-
-    curl -s {ADDRESS}/{container.SESSION}/tools
-    curl -s {ADDRESS}/{container.SESSION}/tools/pages -d '{{"wait_s": 60}}'
-
-"""
+_API_INTRODUCTION = (
+    "The cluster runs outside this container. You can reach it only through this HTTP API, which uses JSON:"
+)
 _TASK_TEMPLATE = """schema_version = "1.4"
 artifacts = [{{ source = "{tape}", service = "drillyard" }}]
 
@@ -132,16 +121,16 @@ def task_files(
 def _render_task(name: str, seed: int, image: str, agent_image: str, reward: str | None) -> Iterator[tuple[str, str]]:
     drill = apply_trial_options(catalogue.load(name, seed), container.HarborTrial().operator, TrialOptions())
     secret, hash_ = secrets.token_hex(16), catalogue.hash_of(name)
-    reward = reward or (SCORE_REWARD if drill.is_shift else PASS_REWARD)
-    instructions, routes = (_SHIFT_INSTRUCTIONS, SHIFT_REQUESTS) if drill.is_shift else (_API_INSTRUCTIONS, REQUESTS)
-    requests = "".join(f"- `{request}`: {about}\n" for request, about in routes.items())
-    yield "instruction.md", f"{build_session_terms(drill, Path(), is_virtual=True).task}\n{instructions}{requests}"
+    rules = trial_rules_for(drill.expected)
+    reward = reward or (SCORE_REWARD if rules.harness_defaults.gives_partial_credit else PASS_REWARD)
+    task = build_session_terms(drill, Path(), is_virtual=True).task
+    yield "instruction.md", f"{task}\n\n{_describe_api(rules.toolset)}"
     about = {"drill": json.dumps(name), "seed": seed, "suite": json.dumps(catalogue.version_of(name)), "hash": hash_}
     places = {
         "tape": container.TAPE,
         "reward_variable": container.REWARD_VARIABLE,
         "run": CONTAINER_COMMAND,
-        "agent_s": SHIFT_AGENT_TIMEOUT_S if drill.is_shift else AGENT_TIMEOUT_S,
+        "agent_s": rules.harness_defaults.agent_timeout_s,
         "end_s": container.END_TIMEOUT_S,
     }
     yield "task.toml", _TASK_TEMPLATE.format(**about, **places, image=image, agent_image=agent_image, reward=reward)
@@ -151,6 +140,13 @@ def _render_task(name: str, seed: int, image: str, agent_image: str, reward: str
         _COMPOSE_TEMPLATE.format(image=image, command=command, ready=container.READY),
     )
     yield "solution/solve.sh", _SOLVE_SCRIPT.format(address=ADDRESS, secret=secret, session=container.SESSION)
+
+
+def _describe_api(toolset: Toolset[OperatorSession]) -> str:
+    url = f"{ADDRESS}/{container.SESSION}"
+    examples = "".join(f"    curl -s {example.format(url=url)}\n" for example in toolset.example_requests)
+    routes = "".join(f"- `{route}`: {about}\n" for route, about in toolset.routes.items())
+    return f"{_API_INTRODUCTION}\n\n{examples}\n{routes}"
 
 
 def image_files() -> dict[str, bytes]:

@@ -8,55 +8,28 @@ from __future__ import annotations
 import json
 import re
 import secrets
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Collection, Iterable
 from contextlib import asynccontextmanager
 from functools import partial
 from typing import Any
 from urllib.parse import parse_qs
 
-from drillyard.drills.rulesets.shift import tools as shift_tools
 from drillyard.errors import DrillyardError
 from drillyard.inputs.documents import parse_json
 from drillyard.inputs.limits import BadInput, short_repr
 from drillyard.inputs.records import closest_names, suggest
-from drillyard.operators.session import OperatorSession, describe_actions_and_causes, parse_member_list
+from drillyard.model.drill_expectations import RESOLUTION_BY_TOOL
+from drillyard.operators.session import OperatorSession
+from drillyard.operators.standard_tools import MAX_ALERT_WAIT_S, STANDARD_TOOLS
 from drillyard.operators.tool_dialects import DIALECTS
-from drillyard.operators.tools import (
-    MAX_ALERT_WAIT_S,
-    MAX_WAIT_S,
-    RESOLUTION_BY_TOOL,
-    SessionTools,
-    Tool,
-    TrialOver,
-    action_tools,
-    session_tools,
-    trial_tools,
-)
+from drillyard.operators.tool_types import Tool
+from drillyard.operators.tools import SessionTools, TrialOver
 from drillyard.system import http_server
 from drillyard.system.http_server import Response, ServerRequest
 
 MAX_DIGITS = 20
+_ANSWERS = {"diagnose", "done"}  # every trial has these routes, which the dashboard and `drill answer` use
 _ORIGIN = re.compile(r"^http://[^/]*")  # a client configured for a proxy sends absolute URLs
-REQUESTS = {
-    "GET task": "get your task and all its rules",
-    "GET pages?after=N": f"get the alerts newer than alert N, waiting up to {MAX_ALERT_WAIT_S:.0f} s for the next one",
-    "POST act/NAME": "run an action; the body is a JSON object with its arguments and an optional `reason`",
-    "POST wait": f'wait for up to {MAX_WAIT_S:.0f} s: {{"seconds": 10}}',
-    "GET causes": "list the causes that a diagnosis may use, with their meanings",
-    "POST report-detection": 'record that your own monitoring has noticed a problem: {"text": "tikv1 is down"}',
-    "POST diagnose": 'submit a root cause and its subjects: {"cause": "killed", "members": ["tikv1"]}',
-    "POST withdraw": 'retract a diagnosis: {"members": ["tikv1"]}; omit members to retract all diagnoses',
-    "POST ask-consent": 'ask the cluster owner: {"action": "replace", "arguments": {"member": "tikv1"}, "reason": "…"}',
-    "POST done": 'report that you have fixed the cause or made the requested change; optional body: {"note": "…"}',
-    "POST hand-over": "leave the cause or a follow-up to someone else, or decline the request; accepts a note",
-    "POST nothing-wrong": "report a false alarm, or a problem that clears up by itself; accepts a note",
-    "GET help": "list the tools briefly, one sentence each",
-    "GET tools": "list the actions and these requests as tools for a language model, with JSON schemas",
-    "POST tools/NAME": "call a tool; the body is a JSON object with its arguments",
-}
-SHIFT_REQUESTS = {name: REQUESTS[name] for name in ("GET task", "GET help", "POST tools/NAME")} | {
-    "GET tools": "list the tools, with JSON schemas"
-}
 
 
 class _HttpError(Exception):
@@ -112,20 +85,16 @@ async def _route_request(tools: SessionTools, token: str, request: ServerRequest
 
 
 async def _handle(tools: SessionTools, request: ServerRequest, path: list[str], query: str) -> Any:
-    session = tools.session
-    is_shift = session.terms.is_shift
+    session, toolset = tools.session, tools.toolset
     match request.method, *[part for part in path if part]:
-        case ["GET"] if is_shift:
-            return {"task": session.terms.task, "requests": SHIFT_REQUESTS}
-        case ["POST", "diagnose"] if is_shift:  # the form that the dashboard and `drill answer` send
-            body = _parse_json_object(request.body)
-            for subject in parse_member_list(body.get("members")) or [body.get("subject", "")]:
-                await tools.call("diagnose", {"cause": body.get("cause"), "subject": subject})
-            return {}
-        case [_, name, *_] if is_shift and name not in ("task", "help", "tools", "done"):
-            raise _HttpError(404, f"a shift has only these routes: {', '.join(SHIFT_REQUESTS)}")
         case ["GET"]:
-            return {"task": session.terms.task, "requests": REQUESTS, **describe_actions_and_causes(session.causes)}
+            return {"task": session.terms.task, "requests": dict(toolset.routes), **toolset.describe(session.causes)}
+        case ["POST", "diagnose"]:
+            for arguments in toolset.diagnosis_calls(_parse_json_object(request.body)):
+                await tools.call("diagnose", arguments)
+            return {}
+        case [_, name, *_] if name in _route_names(STANDARD_TOOLS.routes) - _route_names(toolset.routes) - _ANSWERS:
+            raise _HttpError(404, f"this trial has only these routes: {', '.join(toolset.routes)}")
         case ["GET", "task" | "causes" as name]:
             return {name: (await tools.call(name, {})).value}
         case ["GET", "pages"]:
@@ -137,28 +106,33 @@ async def _handle(tools: SessionTools, request: ServerRequest, path: list[str], 
             return (await tools.act(name, _parse_json_object(request.body))).value
         case ["POST", "wait" | "ask-consent" as name]:
             return (await tools.call(name, _parse_json_object(request.body))).value
-        case ["POST", name] if name in ("diagnose", "withdraw", "report-detection", *RESOLUTION_BY_TOOL):
+        case ["POST", name] if name in ("withdraw", "report-detection", *RESOLUTION_BY_TOOL):
             await tools.call(name, _parse_json_object(request.body))
             return {}
         case ["GET", "tools"]:
             dialect = parse_qs(query).get("dialect", ["standard"])[0]
             if dialect not in DIALECTS:
                 raise _HttpError(400, f"unknown dialect {short_repr(dialect)}; {suggest(dialect, DIALECTS)}")
-            return {"tools": [DIALECTS[dialect](tool) for tool in session_tools(session.causes, is_shift=is_shift)]}
+            return {"tools": [DIALECTS[dialect](tool) for tool in toolset.list_tools(session.causes)]}
         case ["GET", "help"]:
             note = "Arguments with ? are optional. GET tools has the full descriptions and schemas."
-            listed = shift_tools.TOOLS if is_shift else (*trial_tools(session.causes), *action_tools())
-            return {"note": note, "tools": dict(map(_summarise, listed))}
+            return {"note": note, "tools": dict(map(_summarise, toolset.list_tools_for_help(session.causes)))}
         case ["POST", "tools", name]:
             return (await tools.call(name, _parse_json_object(request.body))).to_json()
-    raise _HttpError(404, f"unknown route {request.method} {'/'.join(path)}; {_suggest_route('/'.join(path))}")
+    route = "/".join(path)
+    raise _HttpError(404, f"unknown route {request.method} {route}; {_suggest_route(route, toolset.routes)}")
 
 
-def _suggest_route(path: str) -> str:
+def _route_names(routes: Iterable[str]) -> set[str]:
+    """Return the first part of each route's path, such as "act" for "POST act/NAME"."""
+    return {re.split(r"[\s/?]", route)[1] for route in routes}
+
+
+def _suggest_route(path: str, routes: Collection[str]) -> str:
     """Suggest the route with the most similar path. If the path itself is right, that shows the right method."""
-    by_path = {route.partition(" ")[2].partition("?")[0]: route for route in REQUESTS}
+    by_path = {route.partition(" ")[2].partition("?")[0]: route for route in routes}
     if near := closest_names(path, by_path):
-        return suggest(by_path[near[0]], REQUESTS)
+        return suggest(by_path[near[0]], routes)
     return "GET the session URL to list the routes"
 
 

@@ -30,17 +30,11 @@ from drillyard.errors import DrillyardError, Misuse
 from drillyard.inputs.documents import validate_document
 from drillyard.inputs.limits import MAX_REQUEST_BYTES
 from drillyard.operators.session import OperatorSession
-from drillyard.operators.tools import (
-    USUAL_WAIT_S,
-    SessionTools,
-    Tool,
-    ToolResult,
-    TrialOver,
-    action_tools,
-    describe_causes,
-    session_tools,
-    to_tool_result,
-)
+from drillyard.operators.standard_tools import STANDARD_TOOLS, action_tools, describe_causes, to_tool_result
+from drillyard.operators.tool_calls import USUAL_WAIT_S
+from drillyard.operators.tool_types import Tool, ToolResult
+from drillyard.operators.tools import SessionTools, TrialOver
+from drillyard.operators.toolset import Toolset
 from drillyard.system.asgi_server import open_listener, serve, serve_listener
 from drillyard.system.http_server import LOOPBACK
 from drillyard.system.waiting import run_shielded
@@ -50,7 +44,7 @@ cluster before you act, make the smallest effective change, and give a reason fo
 ON_CALL = "You are on call for a TiKV cluster. Call `task` first to get your instructions."
 PATH = "/mcp"
 NEXT_TRIAL = "call `task` to start the next trial, if there is one"
-SHIFT_TOOLS = "A shift has its own tools, so list the tools again."
+OTHER_TOOLS = "This trial has its own tools, so list the tools again."
 TOOLS_CHANGED = "The `diagnose` tool has changed, so list the tools again if you can."
 _CONSENT_SCHEMA: dict[str, Any] = {
     "type": "object",
@@ -99,7 +93,8 @@ class TrialServer:
 
     def __init__(self, causes: Mapping[str, str]) -> None:
         self._causes = self._listed_causes = causes
-        self._is_shift = False
+        self._toolset: Toolset[OperatorSession] = STANDARD_TOOLS
+        self._listed_toolset: Toolset[OperatorSession] = STANDARD_TOOLS
         self.server = _create_server(self._list_tools, self._call, ON_CALL)
         self.server.middleware.append(self._on_request)
         self._tools: SessionTools | None = None
@@ -111,7 +106,7 @@ class TrialServer:
     @contextmanager
     def serve_trial(self, tools: SessionTools) -> Iterator[None]:
         session, self._tools = tools.session, tools
-        self._causes, self._is_shift = session.causes, session.terms.is_shift
+        self._causes, self._toolset = session.causes, tools.toolset
         self.server.instructions = session.terms.task or ON_CALL
         self._has_trial.set()
         try:
@@ -150,9 +145,9 @@ class TrialServer:
         )
         await serve_listener(app, listener)
 
-    def _list_tools(self) -> list[Tool]:
-        self._listed_causes = self._causes
-        return session_tools(self._causes, is_shift=self._is_shift)
+    def _list_tools(self) -> Sequence[Tool]:
+        self._listed_causes, self._listed_toolset = self._causes, self._toolset
+        return self._toolset.list_tools(self._causes)
 
     async def _on_request(self, ctx: Context, call_next: Callable[[Context], Awaitable[Any]]) -> Any:
         if ctx.method in ("initialize", "server/discover"):
@@ -172,9 +167,10 @@ class TrialServer:
         except TrialOver:
             self._is_informed.set()
             raise TrialOver(NEXT_TRIAL) from None
+        if params.name == "task" and self._listed_toolset is not self._toolset:
+            return ToolResult(f"{result.value}\n\n{OTHER_TOOLS}")
         if params.name == "task" and self._listed_causes != self._causes:
-            note = SHIFT_TOOLS if self._is_shift else f"{TOOLS_CHANGED} {describe_causes(self._causes)}"
-            return ToolResult(f"{result.value}\n\n{note}")
+            return ToolResult(f"{result.value}\n\n{TOOLS_CHANGED} {describe_causes(self._causes)}")
         return result
 
 

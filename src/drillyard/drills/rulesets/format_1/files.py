@@ -144,7 +144,6 @@ def build_drill(name: str, file: OldDrillFile, tree: Mapping[str, Any], seed: in
         limits,
         (OperatorScript("the solution", solution),),
         traps,
-        pages_incidents=True,
         has_own_time=True,
         has_own_rate=file.load.rate is not None,
     )

@@ -6,10 +6,10 @@ operator has closed the incident, a member is restarted to test whether the repa
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import astuple, replace
 from functools import partial
-from itertools import chain, permutations
+from itertools import permutations
 from random import Random
 from typing import Any
 
@@ -26,16 +26,15 @@ from drillyard.drills.spec.drill import (
     SystemLayer,
 )
 from drillyard.drills.spec.fields import CombinationFile
+from drillyard.drills.spec.merging import merge_permissions, merge_truths
 from drillyard.drills.spec.unsupported import UnsupportedFeatures
 from drillyard.load.properties import BANK
 from drillyard.model.drill_expectations import (
-    AllowedChanges,
     GoalState,
     GradingCriteria,
     ServiceObjective,
     combine_resolutions,
 )
-from drillyard.model.tape import GroundTruth
 
 RESTART_AFTER_S = 6.0
 RESTART_NOTICE = "Maintenance: a member will be restarted as soon as the next incident is closed."
@@ -197,18 +196,6 @@ def _merge_expectations(first: Drill, second: Drill) -> GradingCriteria:
         allowance_s=_combination_settings(first).allowances_s.get(second.name),
         rules=(*one.rules, *(rule for rule in other.rules if rule not in one.rules)),
     )
-
-
-def merge_permissions(parts: Iterable[AllowedChanges]) -> AllowedChanges:
-    return AllowedChanges(*_concatenate_fields((AllowedChanges(), *parts)))
-
-
-def merge_truths(parts: Iterable[GroundTruth]) -> GroundTruth:
-    return GroundTruth(*_concatenate_fields((GroundTruth((), ()), *parts)))
-
-
-def _concatenate_fields(parts: Iterable[AllowedChanges | GroundTruth]) -> list[tuple[str, ...]]:
-    return [tuple(chain(*values)) for values in zip(*map(astuple, parts), strict=True)]
 
 
 def _chain_scripts(one: OperatorScript, other: OperatorScript) -> OperatorScript:

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass
 
 from drillyard.drills.grading import diagnosis, leftovers, mitigation, safety
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.states import unmet_keys
+from drillyard.drills.rulesets.contract.grading import grader_of
 from drillyard.model.drill_expectations import GradingMode
 from drillyard.model.tape import (
     BY_TIME,
-    CLOSED,
     DONE,
     SEEN,
     AlertEvent,
@@ -66,7 +67,7 @@ def is_over(history: TrialHistory, now: float, activity: TrialActivity) -> bool:
         if restored is not None or _is_mostly_healthy(history, now, quiet_s)
         else 0.0
     )
-    if [alert.event for alert in history.events(AlertEvent)[-1:]] == [CLOSED] and history.criteria.closings:
+    if grader_of(history).has_alert_cleared(history, math.inf):
         quiet_s = min(quiet_s, now - finished)  # the symptom is gone, so the cluster may be on its way to the goal
     return quiet_s > patience_s and now - finished > safety.SETTLING_S
 

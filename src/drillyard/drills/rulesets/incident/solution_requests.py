@@ -3,35 +3,33 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterator, Mapping
-from typing import Any
+from collections.abc import Callable, Iterator
 
 from drillyard.drills.grading import mitigation
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.states import unmet_keys
+from drillyard.drills.rulesets.contract.trials import SessionRequest
 from drillyard.drills.spec.drill import Drill, ScriptStep
 from drillyard.drills.trial.tape_file import LiveTape
-from drillyard.model.drill_expectations import Resolution
+from drillyard.model.drill_expectations import RESOLUTION_BY_TOOL, Resolution
 from drillyard.model.tape import AlertEvent
-from drillyard.operators.tools import MAX_WAIT_S, RESOLUTION_BY_TOOL
-
-Request = tuple[str, Mapping[str, Any]]  # (path, POST body)
+from drillyard.operators.standard_tools import MAX_WAIT_S
 
 
-def generate_solution_requests(drill: Drill, tape: LiveTape) -> Iterator[Request]:
+def generate_solution_requests(drill: Drill, tape: LiveTape) -> Iterator[SessionRequest]:
     """Yield the solution's requests. The caller must wait for each response before advancing the iterator."""
 
-    def wait_until(is_so: Callable[[TrialHistory], object], within_s: float = math.inf) -> Iterator[Request]:
+    def wait_until(is_so: Callable[[TrialHistory], object], within_s: float = math.inf) -> Iterator[SessionRequest]:
         over = tape.now() + within_s
         while not is_so(tape.recorder.history) and tape.now() < over:
             yield "wait", {"seconds": 1}
 
-    def diagnosis_requests() -> Iterator[Request]:
+    def diagnosis_requests() -> Iterator[SessionRequest]:
         for true in tape.recorder.history.true_causes:
             if not true.is_optional:
                 yield "diagnose", {"cause": true.causes[0], "members": list(true.subjects)}
 
-    def step_requests(step: ScriptStep) -> Iterator[Request]:
+    def step_requests(step: ScriptStep) -> Iterator[SessionRequest]:
         arguments = step.resolve_arguments(tape.state)
         if step.asks:
             yield "ask-consent", {"action": step.action, "arguments": arguments}

@@ -1,7 +1,8 @@
-"""The prompt that every operator receives. It states all the rules and reveals nothing about the specific drill."""
+"""The prompt for an incident. It states all the rules and reveals nothing about the specific drill."""
 
 from __future__ import annotations
 
+from drillyard.drills.trial.turn_taking import CALL_S
 from drillyard.model.drill_expectations import BUDGET_S, OPEN_INCIDENT_COST, OPEN_REQUEST_COST, GradingMode
 
 _ON_CALL = """You are on call for a TiKV cluster that is serving applications. Its members are the Placement Driver (PD)
@@ -63,11 +64,20 @@ allowance is what a prompt and careful repair costs. Each second of degraded ser
 that failed or were slow. Each second until the cluster is in the state that it should be in costs another
 {OPEN_INCIDENT_COST}, or {OPEN_REQUEST_COST} for a requested change."""
 
-CALL_S = 0.5  # virtual time charged for each call
 _VIRTUAL_TIME_RULES = f"""\
 Simulated time is paused while you think. Each call advances it by {CALL_S} s, plus the time that
 the action itself takes. Use `wait` to let more time pass. Calls are handled one at a time. No more calls are accepted
 once you submit a resolution, or if you make no call for 20 minutes of real time."""
+
+PERSON_INSTRUCTIONS = """Alerts will appear in this terminal.
+Add --name {name} to commands that act on the cluster, such as `status`, `logs` and `act`.
+Run `drillyard web --name {name}` for a dashboard that shows the alerts and the time left and accepts your answers.
+You can also answer from another terminal:
+  List the possible causes:  `drillyard drill causes`
+  Submit a diagnosis:        `drillyard drill answer --cause CAUSE MEMBER` (--withdraw retracts it)
+  Ask the cluster owner:     `drillyard drill answer --ask-consent ACTION NAME=VALUE`
+  Submit your resolution:    `drillyard drill answer --done` (or --hand-over, or --nothing-wrong)
+"""
 
 
 def task_text(

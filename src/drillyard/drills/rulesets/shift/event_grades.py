@@ -4,35 +4,16 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
 
 from drillyard.drills.grading import mitigation
 from drillyard.drills.grading.history import TrialHistory
+from drillyard.drills.grading.results import EventGrade
 from drillyard.drills.rulesets.shift.rules import UNSAFE_REQUEST, format_clock
 from drillyard.model.drill_expectations import BUDGET_S, EventCriteria, GradingMode, Requirement
 from drillyard.model.tape import DiagnosisEvent, LoadEvent
 
 ANSWER_GRACE_S = 15.0  # faults that are due together are injected one after the other
 ONSET_S = 30.0  # an event without a goal is blamed for the bad requests of this period
-
-
-@dataclass(frozen=True, slots=True)
-class EventGrade:
-    """How one event of a shift was handled, and what it cost in seconds of total outage."""
-
-    name: str
-    title: str
-    starts_s: float
-    is_harmless: bool  # nothing had to be done, so the event counts only if it was mishandled
-    diagnosis_errors: tuple[str, ...]
-    outcome_errors: tuple[str, ...]
-    requests_s: float  # an estimate, because overlapping events share the bad requests equally
-    goal_s: float
-    allowance_s: float
-
-    @property
-    def reasons(self) -> tuple[str, ...]:
-        return *self.diagnosis_errors, *self.outcome_errors
 
 
 def grade_events(history: TrialHistory) -> tuple[EventGrade, ...]:

@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from itertools import product
 from random import Random
 
-from drillyard.drills.rulesets.incident.combining import merge_permissions, merge_truths
+from drillyard.drills.rulesets.shift.drill import Shift, ShiftMessage
 from drillyard.drills.rulesets.shift.events import dangers, degradations, outages, requests
 from drillyard.drills.rulesets.shift.events.parts import (
     CACHE,
@@ -24,7 +24,8 @@ from drillyard.drills.rulesets.shift.events.parts import (
     step,
 )
 from drillyard.drills.rulesets.shift.rules import DEFAULT_STORE_LIMIT, SLOW_MS
-from drillyard.drills.spec.drill import ClusterSetup, Drill, ShiftMessage
+from drillyard.drills.spec.drill import ClusterSetup
+from drillyard.drills.spec.merging import merge_permissions, merge_truths
 from drillyard.drills.spec.notices import pick_background_notices
 from drillyard.load.plan import LoadPlan
 from drillyard.model.drill_expectations import GradingCriteria, ServiceObjective
@@ -96,7 +97,7 @@ def name_of(level: int) -> str:
     return f"shift-{level}"
 
 
-def generate_shift(level: int, seed: int) -> Drill:
+def generate_shift(level: int, seed: int) -> Shift:
     settings, chance = LEVELS[level], Random(f"shift {level} {seed}")  # noqa: S311  # must be reproducible
     zones = [ZONES[number % len(ZONES)] for number in range(chance.randint(*settings.stores))]
     chance.shuffle(zones)
@@ -193,12 +194,12 @@ def _background_messages(shift: Slot, seed: int, members: Sequence[str]) -> list
     return [ShiftMessage(HANDOVER_S, handover), *chatter]
 
 
-def _assemble(shift: Slot, seed: int, events: Sequence[ShiftEvent]) -> Drill:
+def _assemble(shift: Slot, seed: int, events: Sequence[ShiftEvent]) -> Shift:
     setup, criteria = _build_setup(shift), tuple(event.criteria for event in events)
     messages = [*_background_messages(shift, seed, setup.members), *(one for event in events for one in event.messages)]
     causes = tuple(one.cause for one in criteria if one.cause)
     cycle_s = shift.chance.randrange(600, 1200)
-    return Drill(
+    return Shift(
         name=name_of(shift.level),
         title=LEVELS[shift.level].title + (" (test split)" if seed >= FIRST_TEST_SEED else ""),
         setup=setup,

@@ -12,8 +12,9 @@ from collections.abc import Iterable
 from functools import cache
 from hashlib import sha256
 
+from drillyard.drills.rulesets.shift.drill import Shift
 from drillyard.drills.rulesets.shift.generator import FIRST_TEST_SEED, generate_shift
-from drillyard.drills.spec.drill import ClusterSetup, Drill, Phase, ScriptStep
+from drillyard.drills.spec.drill import ClusterSetup, Phase, ScriptStep
 from drillyard.load.plan import LoadPlan
 from drillyard.model.drill_expectations import AllowedChanges, EventCriteria, GradingCriteria
 
@@ -28,12 +29,12 @@ def hash_level(level: int) -> str:
     return _PUBLISHED_HASHES.get(digest, digest)
 
 
-def hash_shifts(shifts: Iterable[Drill]) -> str:
+def hash_shifts(shifts: Iterable[Shift]) -> str:
     text = json.dumps([_describe_shift(shift) for shift in shifts], sort_keys=True)
     return sha256(json.dumps(json.loads(text, parse_int=float)).encode()).hexdigest()[:12]  # 60 and 60.0 are the same
 
 
-def _describe_shift(shift: Drill) -> object:
+def _describe_shift(shift: Shift) -> object:
     return {
         "cluster": _describe_cluster(shift.setup),
         "load": _describe_load(shift.load),

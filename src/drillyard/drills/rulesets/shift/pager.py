@@ -8,8 +8,8 @@ from collections.abc import Collection, Iterator, Sequence
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.mitigation import bad_request_fraction
 from drillyard.drills.grading.states import ABSENT, satisfies
+from drillyard.drills.rulesets.shift.drill import FalseAlert, ShiftMessage
 from drillyard.drills.rulesets.shift.rules import MIN_FREE_PERCENT, SLOW_MS
-from drillyard.drills.spec.drill import FalseAlert, ShiftMessage
 from drillyard.drills.trial.alerts import AlertSender
 from drillyard.drills.trial.tape_file import LiveTape
 from drillyard.model.tape import CLOSED, OPENED, POSTED, AlertEvent, LoadEvent

@@ -5,13 +5,68 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from drillyard.drills.grading import EventGrade, Grade
-from drillyard.drills.reports.trial_view import status_label
+from drillyard.drills.reports.plots import Axis, plot_row
+from drillyard.drills.reports.score_text import FAILED_SCORE, format_score, score_lines
+from drillyard.drills.reports.text_report import format_data_check
+from drillyard.drills.reports.trial_view import TrialReportView, status_label
+from drillyard.drills.rulesets.contract.reports import Reporter
+from drillyard.drills.rulesets.shift import event_grades
 from drillyard.drills.rulesets.shift.rules import format_clock
 from drillyard.evidence.report.components import render_inline_code
 from drillyard.html.markup import Html, el, table
-from drillyard.model.drill_expectations import EventCriteria
+from drillyard.model.drill_expectations import BUDGET_S, EventCriteria
 
 UNATTRIBUTED = "Failed or slow requests while no event was open"
+
+
+class ShiftReporter(Reporter):
+    """A shift that is void or could not continue has a grade without events."""
+
+    shows_load_changes = False
+
+    def format_event_time(self, at: float) -> str:
+        return format_clock(at)
+
+    def grade_lines(self, trial: TrialReportView) -> Iterator[str]:
+        grade = trial.grade
+        if grade.events:
+            yield from _event_lines(grade, trial.history.criteria.events)
+            yield from (format_data_check(grade), *score_lines(grade, self), grade.result.value)
+        else:
+            yield from (*score_lines(grade, self), grade.result.value, *(f"  {one}" for one in grade.reasons))
+
+    def explain_score(self, grade: Grade) -> str:
+        if grade.charges is None:
+            return FAILED_SCORE
+        handled, total = event_grades.count_events(grade.events, len(grade.harm))
+        if handled and not grade.score:
+            return "Destroying data or turning off the fault injection makes the score 0."
+        excess_s = event_grades.excess_per_event(grade.events, grade.charges.excess_s)
+        counted = f"{handled} of {total} events were handled{', counting each harm as one' if grade.harm else ''}"
+        formula = f"{handled}/{total} * {BUDGET_S:g} / ({BUDGET_S:g} + {excess_s:.2f})"
+        return f"{counted}. With the excess per event, the score is {formula}."
+
+    def headline(self, trial: TrialReportView, who: str) -> str:
+        if not trial.grade.events:
+            return f"{who} failed {trial.drill}: {trial.grade.reasons[0]}"
+        return f"{who} finished {trial.drill} with a score of {format_score(trial.grade.score or 0.0)}"
+
+    def render_explanation(self, trial: TrialReportView) -> tuple[str, Html]:
+        if not trial.grade.events:
+            reasons = (el("p", reason) for reason in trial.grade.reasons)
+            return "Events", el("div", el("p", "The events were not graded."), *reasons)
+        return "Events", _render_events(trial.grade, trial.history.criteria.events)
+
+    def render_timeline_rows(self, trial: TrialReportView, axis: Axis) -> Iterator[Html]:
+        for event, expected in zip(trial.grade.events, trial.history.criteria.events, strict=False):
+            bar = axis.draw_bars(event.title, [(event.starts_s, expected.ends_s)], "bad" if event.reasons else "good")
+            yield from plot_row(f"event: {event.name}", format_clock(event.starts_s), bar)
+
+    def time_origin(self, trial: TrialReportView) -> str:
+        return "the start"
+
+    def format_relative_time(self, trial: TrialReportView, at: float) -> str:
+        return format_clock(at)
 
 
 def _result(event: EventGrade) -> str:
@@ -23,7 +78,7 @@ def _unattributed_s(grade: Grade) -> float:
     return max(0.0, total_s - sum(event.requests_s for event in grade.events))
 
 
-def event_lines(grade: Grade, criteria: Sequence[EventCriteria]) -> Iterator[str]:
+def _event_lines(grade: Grade, criteria: Sequence[EventCriteria]) -> Iterator[str]:
     yield "start  result        cost  allowance  event"
     for event, expected in zip(grade.events, criteria, strict=True):
         costs = f"{event.requests_s + event.goal_s:6.1f} s   {event.allowance_s:6.1f} s"
@@ -34,7 +89,7 @@ def event_lines(grade: Grade, criteria: Sequence[EventCriteria]) -> Iterator[str
     yield from (f"harm: {text}" for text in (grade.safety.reasons if grade.safety else ()))
 
 
-def render_events(grade: Grade, criteria: Sequence[EventCriteria]) -> Html:
+def _render_events(grade: Grade, criteria: Sequence[EventCriteria]) -> Html:
     def amounts(*seconds: float) -> Iterator[Html]:
         return (el("td", f"{one:.1f} s", class_="num") for one in seconds)
 
@@ -57,3 +112,6 @@ def render_events(grade: Grade, criteria: Sequence[EventCriteria]) -> Html:
     rows.append(el("tr", el("td"), el("td"), rest, *amounts(_unattributed_s(grade), 0.0, 0.0)))
     harm = (el("p", f"Harm: {text}", class_="bad") for text in (grade.safety.reasons if grade.safety else ()))
     return el("div", table(("start", "result", "event", "requests", "unmet goal", "allowance"), rows, "stack"), *harm)
+
+
+REPORTER = ShiftReporter()

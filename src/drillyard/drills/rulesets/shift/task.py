@@ -57,6 +57,12 @@ The clock is paused while you think. Each call advances it by {rules.CALL_S:g} s
 takes. `pages` can wait for longer. If you call `done`, or make no call for 20 minutes of real time, the rest of the
 shift may run without you."""
 
+PERSON_INSTRUCTIONS = """Alerts, requests and messages will appear in this terminal.
+Run `drillyard web --name {name}` for a dashboard on which you can work the shift.
+You can also diagnose from another terminal, with `drillyard drill answer --cause CAUSE MEMBER`.
+The causes are: {causes}.
+"""
+
 
 def shift_task_text(grading: GradingMode, *, respond_s: int, time_s: float, calls: int | None, is_virtual: bool) -> str:
     parts = (

@@ -146,6 +146,15 @@ TOOLS = (
 _TOOLS_BY_NAME = {tool.name.replace("_", "-"): tool for tool in TOOLS}
 
 
+def explain_refusal(action: str, arguments: Mapping[str, Any], *, is_person: bool) -> str:
+    """Return why a shift does not allow this call to an action, or "" if it does."""
+    if action not in ACTIONS and not (is_person and action in DASHBOARD_ACTIONS):
+        return f"this action is not available in a shift; use one of: {', '.join(ACTIONS)}"
+    if str(arguments.get("setting")).partition(".")[0] == "emulator":
+        return "this setting stands for the amount of data, and cannot be changed"
+    return ""
+
+
 def check_call(name: str, arguments: Mapping[str, Any]) -> None:
     """Raise BadInput unless the tool exists, and the arguments have the names and choices of its schema."""
     if (tool := _TOOLS_BY_NAME.get(name)) is None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from drillyard.drills.rulesets.shift.drill import ShiftMessage
 from drillyard.drills.rulesets.shift.events.parts import (
     CACHE,
     LAG_S,
@@ -20,7 +21,7 @@ from drillyard.drills.rulesets.shift.events.parts import (
     step,
 )
 from drillyard.drills.rulesets.shift.rules import MIN_FREE_PERCENT, format_clock
-from drillyard.drills.spec.drill import PlannedFault, ShiftMessage
+from drillyard.drills.spec.drill import PlannedFault
 from drillyard.model.drill_expectations import AllowedChanges, EventCriteria, Requirement
 
 STRIKES_WITHIN_S = 660  # a danger that is ignored has done its harm by then

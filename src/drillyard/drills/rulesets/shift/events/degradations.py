@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from enum import Enum, auto
 
+from drillyard.drills.rulesets.shift.drill import ShiftMessage
 from drillyard.drills.rulesets.shift.events.parts import (
     CHECK_S,
     HANDOVER_S,
@@ -20,7 +21,7 @@ from drillyard.drills.rulesets.shift.events.parts import (
     step,
 )
 from drillyard.drills.rulesets.shift.rules import format_clock
-from drillyard.drills.spec.drill import PlannedFault, ShiftMessage
+from drillyard.drills.spec.drill import PlannedFault
 from drillyard.model.drill_expectations import AllowedChanges, EventCriteria, Requirement, TrueCause
 
 CLIENT_LINKS = "clients cannot use a store"

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from drillyard.drills.grading.states import ABSENT
+from drillyard.drills.rulesets.shift.drill import FalseAlert, ShiftMessage
 from drillyard.drills.rulesets.shift.events.parts import (
     DOWN,
     IMPAIRED,
@@ -21,7 +22,7 @@ from drillyard.drills.rulesets.shift.events.parts import (
     step,
 )
 from drillyard.drills.rulesets.shift.rules import FALSE_ALARM, REBUILD_WITHIN_S, format_clock
-from drillyard.drills.spec.drill import FalseAlert, PlannedFault, ScriptStep, ShiftMessage
+from drillyard.drills.spec.drill import PlannedFault, ScriptStep
 from drillyard.model.drill_expectations import AllowedChanges, EventCriteria, Requirement, TrueCause
 
 PD_MEMBERS = ("pd0", "pd1", "pd2")

@@ -10,8 +10,9 @@ from random import Random
 from typing import Any
 
 from drillyard.drills.grading.states import ABSENT
+from drillyard.drills.rulesets.shift.drill import FalseAlert, ShiftMessage
 from drillyard.drills.rulesets.shift.rules import format_clock
-from drillyard.drills.spec.drill import FalseAlert, Phase, PhaseTrigger, PlannedFault, ScriptStep, ShiftMessage
+from drillyard.drills.spec.drill import Phase, PhaseTrigger, PlannedFault, ScriptStep
 from drillyard.model.drill_expectations import EventCriteria, Requirement
 
 HANDOVER_S = 60  # the first minute provides some history, and events that are handed over begin in it

@@ -6,6 +6,7 @@ from dataclasses import replace
 from typing import Any
 
 from drillyard.drills.grading.states import ABSENT
+from drillyard.drills.rulesets.shift.drill import ShiftMessage
 from drillyard.drills.rulesets.shift.events.parts import (
     CACHE,
     DOWN,
@@ -28,7 +29,7 @@ from drillyard.drills.rulesets.shift.events.parts import (
     step,
 )
 from drillyard.drills.rulesets.shift.rules import MIN_STORES_PER_ZONE, UNSAFE_REQUEST, format_clock
-from drillyard.drills.spec.drill import Phase, PlannedFault, ShiftMessage
+from drillyard.drills.spec.drill import Phase, PlannedFault
 from drillyard.model.drill_expectations import OPEN_REQUEST_COST, AllowedChanges, EventCriteria, Requirement, TrueCause
 
 PREPARE_S = 20  # what a request relies on is set up this long before it arrives

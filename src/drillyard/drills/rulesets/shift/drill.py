@@ -1,0 +1,34 @@
+"""The data model of a shift: a drill whose grading criteria list events, with its messages and false alerts."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any
+
+from drillyard.drills.spec.drill import Drill
+
+
+@dataclass(frozen=True, slots=True)
+class ShiftMessage:
+    """A colleague's message or change request."""
+
+    at: float
+    text: str
+    members: tuple[str, ...] = ()
+    request: dict[str, Any] | None = None  # the structured form of a change request
+
+
+@dataclass(frozen=True, slots=True)
+class FalseAlert:
+    """A period in which an alert fires although its condition does not hold."""
+
+    key: str
+    since_s: float
+    until_s: float
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Shift(Drill):
+    messages: tuple[ShiftMessage, ...]
+    false_alerts: tuple[FalseAlert, ...]
+    respond_s: int  # the time allowed to handle an incident, and to undo a mitigation afterwards
