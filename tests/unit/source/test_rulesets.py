@@ -1,0 +1,92 @@
+"""Every ruleset implements the whole contract, and no other code works out which kind of trial it has.
+
+The import contracts keep shared code out of the rulesets. This test closes the other route, which is to look at the
+fields by which the registry recognises a ruleset.
+"""
+
+import ast
+from pathlib import Path
+
+import pytest
+
+from drillyard.drills import catalogue
+from drillyard.drills.rulesets.contract.grading import Grader
+from drillyard.drills.rulesets.contract.reports import Reporter
+from drillyard.drills.rulesets.contract.sources import FileFormat, GeneratedSuite
+from drillyard.drills.rulesets.contract.tapes import TapeReader
+from drillyard.drills.rulesets.contract.trials import TrialRules
+from drillyard.drills.rulesets.registry import RULESETS, entry_for
+from drillyard.operators.registry import OPERATOR_DESCRIPTIONS
+from drillyard.operators.session import SessionTerms
+from drillyard.operators.toolset import COMMON_ROUTES
+
+SOURCE = Path(__file__).parents[3] / "src" / "drillyard"
+RULESETS_DIR = SOURCE / "drills" / "rulesets"
+TELLING_FIELDS = (".is_shift", "criteria.events", "expected.events", "grade.events", ".closings")
+SAMPLE_DRILLS = {"shift": "shift-1", "incident": "host-dead", "format_1": "store-lost"}
+
+
+def test_every_package_is_registered():
+    packages = {path.parent.name for path in RULESETS_DIR.glob("*/__init__.py")} - {"contract"}
+    assert packages == {entry.name for entry in RULESETS} == SAMPLE_DRILLS.keys()
+
+
+@pytest.mark.parametrize("entry", RULESETS, ids=lambda entry: entry.name)
+def test_a_ruleset_implements_the_contract(entry):
+    drill, rules = catalogue.load(SAMPLE_DRILLS[entry.name], 1), entry.module("trials").TRIAL_RULES
+    assert entry_for(drill.expected) is entry
+    assert {isinstance(one, FileFormat | GeneratedSuite) for one in entry.module("sources").SOURCES} == {True}
+    assert isinstance(entry.module("tapes").TAPE_READER, TapeReader)
+    assert isinstance(entry.module("grading").GRADER, Grader)
+    assert isinstance(entry.module("reports").REPORTER, Reporter)
+    assert isinstance(rules, TrialRules)
+
+    assert rules.toolset.routes.keys() >= COMMON_ROUTES.keys()
+    assert {tool.name for tool in rules.toolset.list_tools(rules.causes(drill))} >= {"task", "diagnose", "done"}
+    terms = rules.complete_terms(drill, SessionTerms(), is_person=False)
+    assert terms.task
+    assert "--name a-cluster" in terms.person_instructions.format(name="a-cluster", causes="")
+    assert terms.built_in_operators.keys() == OPERATOR_DESCRIPTIONS.keys() - {"none", "human", "exec:COMMAND", "mcp"}
+
+
+def conditions(node):
+    """Return the expressions that `node` tests for truth."""
+    match node:
+        case ast.If() | ast.IfExp() | ast.While():
+            return [node.test]
+        case ast.BoolOp():
+            return node.values
+        case ast.UnaryOp(op=ast.Not()):
+            return [node.operand]
+        case ast.Call(func=ast.Name(id="bool")):
+            return node.args
+        case ast.comprehension():
+            return node.ifs
+        case ast.match_case() if node.guard:
+            return [node.guard]
+    return []
+
+
+def questions_about_the_kind(source):
+    tested = (ast.unparse(one).removesuffix(")") for node in ast.walk(ast.parse(source)) for one in conditions(node))
+    return [text for text in tested if text.endswith(TELLING_FIELDS) and " in " not in text]
+
+
+def test_shared_code_never_asks_which_kind_of_trial_it_has():
+    shared = (path for path in SOURCE.rglob("*.py") if RULESETS_DIR not in path.parents)
+    found = {str(path.relative_to(SOURCE)): questions_about_the_kind(path.read_text()) for path in shared}
+    assert {path: questions for path, questions in found.items() if questions} == {}
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "if session.terms.is_shift: pass",
+        "if events := history.criteria.events: pass",
+        "label = 'shift' if trial.grade.events else 'drill'",
+        "is_old = not drill.expected.closings",
+        "is_shift = bool(event.expected and event.expected.events)",
+    ],
+)
+def test_such_a_question_is_detected(source):
+    assert questions_about_the_kind(source)
