@@ -138,12 +138,12 @@ POST done         {}                     # resolve the incident
 
 
 def describe_drill_file() -> list[HelpSection]:
-    from drillyard.drills.grading.states import FACTS, SETTINGS
+    from drillyard.model.state.lookup import FACT_PREFIXES, SETTING_PREFIXES
 
     keys = HelpSection(
         "State keys",
         'A condition compares a state key with a value, as in { "member.tikv1" = "running" }. The key prefixes are:',
-        {"settings": ", ".join(SETTINGS), "facts": ", ".join(FACTS)},
+        {"settings": ", ".join(SETTING_PREFIXES), "facts": ", ".join(FACT_PREFIXES)},
     )
     return [DRILL_FILE, keys]
 

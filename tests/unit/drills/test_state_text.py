@@ -12,8 +12,9 @@ from drillyard.drills.grading.state_text import (
     describe_difference,
     describe_unmet,
 )
-from drillyard.drills.grading.states import ABSENT, FACTS, SETTINGS, StateDifference, satisfies
+from drillyard.drills.grading.states import ABSENT, StateDifference, satisfies
 from drillyard.faults.kinds import KINDS
+from drillyard.model.state.lookup import ENTRIES
 
 FALLBACK = "the value of "
 
@@ -38,14 +39,15 @@ def test_every_goal_of_a_shipped_drill_is_described_as_a_sentence(name):
                 assert [raw for raw in (key, ">=", "<=", "in effect", "{") if raw in clause] == []
 
 
-@pytest.mark.parametrize("kind", [*FACTS, *SETTINGS])
-def test_every_kind_of_state_key_has_its_own_wording(kind):
-    clauses = describe_unmet({}, {kind: "1", f"{kind}.name.state": "1"})
-    assert not all(clause.startswith(FALLBACK) for clause in clauses)
+@pytest.mark.parametrize("entry", ENTRIES, ids=lambda entry: entry.pattern)
+def test_every_state_key_has_a_wording_that_includes_its_names(entry):
+    [clause] = describe_unmet({}, {entry.pattern: "1"})
+    assert not clause.startswith(FALLBACK)
+    assert [name for name in entry.names_in(entry.pattern) if name not in clause] == []
 
 
 def test_every_kind_of_fault_has_its_own_wording():
-    assert ACTIVE_FAULTS.keys() == KINDS.keys()
+    assert ACTIVE_FAULTS.keys() == KINDS.keys(), "give each kind a clause in drills/grading/state_text.py"
 
 
 @pytest.mark.parametrize(
@@ -59,6 +61,9 @@ def test_every_kind_of_fault_has_its_own_wording():
             "ended by time",
             "The job a.{b} was ended by the operator, but should have been left to end on its own.",
         ),
+        ("check.miss-peer", "2", "not 2", "The number of regions with a missing replica is still 2."),
+        ("check.down-peer", "2", "not 2", "The number of regions with down replicas is still 2."),
+        ("check.empty-region", "2", "not 2", "The number of regions flagged by PD's empty-region check is still 2."),
         ("pd-leader", "pd0", "not pd0", "The PD leader is still pd0."),
         ("member.tikv1", "paused", "not running or paused", "tikv1 is paused, but should not be running or paused."),
         ("free.tikv0", ABSENT, ">= 25", "tikv0's free disk space is unknown, but should be at least 25 %."),

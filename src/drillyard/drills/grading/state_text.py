@@ -8,19 +8,21 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass
 
-from drillyard.drills.grading.states import ABSENT, NUMERIC_BOUND, StateDifference, is_setting, unmet_keys
-from drillyard.model.tape import BY_HEALING, BY_REPAIR, BY_TIME, CLOSED, IN_EFFECT, OPENED
+from drillyard.drills.grading.states import ABSENT, NUMERIC_BOUND, StateDifference, unmet_keys
+from drillyard.model.state import keys
+from drillyard.model.state.lookup import find_entry, is_setting
+from drillyard.model.tape import IN_EFFECT
 
 
 @dataclass(frozen=True, slots=True)
-class _Wording:
-    """How to refer to a state key and its values."""
+class _KeyWording:
+    """An entry's `Wording`, applied to one key."""
 
     subject: str
-    values: Mapping[str, str] = field(default_factory=dict)  # readable wording for raw values that would be unclear
-    unit: str = ""  # appended to numbers
+    values: Mapping[str, str]
+    unit: str = ""
 
     def format_value(self, value: str) -> str:
         return self.values.get(value, value + self.unit * value.isdecimal()) or "empty"
@@ -34,74 +36,8 @@ class _Wording:
         return f"be {' or '.join(map(self.format_value, condition.split(' or ')))}"
 
 
-_UNLISTED = {ABSENT: "unlisted"}
-_OFF = {ABSENT: "off"}
-_FAULT_STATES = {
-    IN_EFFECT: "active",
-    ABSENT: "not injected",
-    f"ended by {BY_TIME}": "left to end on its own",
-    f"ended by {BY_REPAIR}": "ended by the operator",
-    f"ended by {BY_HEALING}": "turned off with `fault heal`",
-}
-
-# The first matching pattern applies. The text matched by each * fills a placeholder in the subject.
-_WORDINGS = {
-    "member.*": _Wording("{}", {ABSENT: "absent from the cluster", "exited": "down after a crash"}),
-    "store.*.state": _Wording("{}'s store", _UNLISTED),
-    "store.*.id": _Wording("{}'s store ID"),
-    "store.*.labels": _Wording("{}'s label set", {"none": "empty"}),
-    "store.*.*-weight": _Wording("{}'s {} weight"),
-    "store.*.limit": _Wording("{}'s store limit"),
-    "pd-member.*": _Wording("the PD member {}", _UNLISTED),
-    "member-config.*.*": _Wording("the running value of {1} on {0}"),
-    "config-file.*.*": _Wording("the setting {1} in {0}'s config file"),
-    "config.*": _Wording("the PD setting {}"),
-    "temporary.*": _Wording("the temporary PD setting {}"),
-    "scheduler.evict-leader-scheduler.*": _Wording("the leader eviction from {}", _OFF),
-    "scheduler.*.*": _Wording("PD's {} for {}", _OFF),
-    "scheduler.*": _Wording("PD's {}", _OFF),
-    "scheduler-config.*.*": _Wording("the {1} setting of PD's {0}"),
-    "checker.*": _Wording("PD's {} checker"),
-    "rule.*.*": _Wording("the placement rule {}/{}"),
-    "rule-group.*": _Wording("the placement rule group {}"),
-    "region-label.*": _Wording("the region label rule {}"),
-    "safe-point": _Wording("the GC safe point"),
-    "safe-point.*": _Wording("the GC safe point of the service {}"),
-    "resource-group.*.*": _Wording("the {1} setting of the resource group {0}"),
-    "resource-controller.*": _Wording("the resource controller setting {}"),
-    "keyspace.*.config.*": _Wording("the {1} setting of the keyspace {0}"),
-    "keyspace.*.state": _Wording("the keyspace {}", _UNLISTED),
-    "service-middleware.*": _Wording("the PD middleware setting {}"),
-    "pd-leader": _Wording("the PD leader"),
-    "status.*": _Wording("{}'s status in PD", _UNLISTED),
-    "leaders.*": _Wording("{}'s leader count", _UNLISTED),
-    "regions.*": _Wording("{}'s region count", _UNLISTED),
-    "stores-up": _Wording("the number of stores in the Up state"),
-    "starts": _Wording("the total number of member starts"),
-    "ready": _Wording("the cluster", {"yes": "healthy", "no": "unhealthy", ABSENT: "unchecked"}),
-    "fault.batch.*": _Wording("the batch transaction on {}", _FAULT_STATES),
-    "fault.lock-left.*": _Wording("the abandoned transaction on {}", _FAULT_STATES),
-    "fault.job.*": _Wording("the job {}", _FAULT_STATES),
-    "fault.*.*": _Wording("the {} fault on {}", _FAULT_STATES),
-    "page.*": _Wording('the alert "{}"', {OPENED: "firing", CLOSED: "cleared", ABSENT: "inactive"}),
-    "check.miss-peer": _Wording("the number of regions with a missing replica"),
-    "check.*-peer": _Wording("the number of regions with {} replicas"),
-    "check.*": _Wording("the number of regions flagged by PD's {} check"),
-    "region-count": _Wording("the number of regions"),
-    "majority.*": _Wording("the number of regions whose replica majority shares one {}"),
-    "spread-by.*": _Wording("PD's spreading of replicas by {}", {"yes": "on", "no": "off"}),
-    "region-of.*": _Wording("the ID of the region that holds the key {}"),
-    "free.*": _Wording("{}'s free disk space", unit=" %"),
-    "size-gap": _Wording("the size gap between the fullest and the emptiest store", unit=" MiB"),
-    "gc-age-min": _Wording("the age of the GC safe point", unit=" min"),
-    "pd-id.*": _Wording("{}'s member ID"),
-    "cluster-id": _Wording("the cluster ID"),
-    "new-ids": _Wording(
-        "PD's next ID", {"used": "within the range already in use", "unused": "above the range already in use"}
-    ),
-}
-
 # For each kind of fault, how to say that it has not ended. The placeholder is the fault's target.
+# These are not in `FaultKind`, because grading is pure and the modules that define faults do I/O.
 ACTIVE_FAULTS = {
     "kill": "{} is still down",
     "pause": "{} is still paused",
@@ -159,28 +95,22 @@ def as_sentence(clause: str) -> str:
 
 
 def _describe_mismatch(key: str, value: str, condition: str) -> str:
-    wording, fault = _wording_for(key), _match_key("fault.*.*", key)
+    wording, fault = _wording_for(key), keys.FAULT.match(key)
     actual, requirement = wording.format_value(value), wording.format_requirement(condition)
     if fault and value != IN_EFFECT:
         return f"{wording.subject} was {actual}, but should {requirement.replace('be ', 'have been ', 1)}"
-    if fault and fault[1] in ACTIVE_FAULTS:
-        return ACTIVE_FAULTS[fault[1]].format(fault[2])
+    if fault and fault[0] in ACTIVE_FAULTS:
+        return ACTIVE_FAULTS[fault[0]].format(fault[1])
     if condition == f"not {value}":
         return f"{wording.subject} is still {actual}"
     return f"{wording.subject} is {actual}, but should {requirement}"
 
 
-def _wording_for(key: str) -> _Wording:
-    defaults = {ABSENT: "unset" if is_setting(key) else "unknown"}
-    for pattern, wording in _WORDINGS.items():
-        if match := _match_key(pattern, key):
-            return replace(
-                wording, subject=wording.subject.format(*match.groups()), values={**defaults, **wording.values}
-            )
-    return _Wording(f"the value of {key}", defaults)  # a misspelt key, or a key from a newer version
-
-
-def _match_key(pattern: str, key: str) -> re.Match[str] | None:
-    """Match a key against a pattern. A trailing * matches the rest of the key, and any other * stops at a dot."""
-    regex = re.escape(pattern.removesuffix("*")).replace(r"\*", "([^.]+)") + "(.+)" * pattern.endswith("*")
-    return re.fullmatch(regex, key)
+def _wording_for(key: str) -> _KeyWording:
+    absent = "unset" if is_setting(key) else "unknown"
+    if (found := find_entry(key)) is None:
+        return _KeyWording(f"the value of {key}", {ABSENT: absent})
+    entry, names = found
+    wording = entry.wording
+    values = {ABSENT: wording.absent or absent, **wording.values}
+    return _KeyWording(wording.subject_for(key, names), values, wording.unit)

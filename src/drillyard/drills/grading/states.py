@@ -1,8 +1,6 @@
 """Track the cluster state during a trial, and evaluate conditions on that state.
 
-The state is a dict of strings, such as {"member.tikv1": "running"}. Keys with a prefix in `SETTINGS` describe things
-that an operator can change and forget to revert. Keys with a prefix in `FACTS` change on their own, and are used only
-in conditions. docs/reference/drill-files.md lists all keys.
+The state is a dict of strings, such as {"member.tikv1": "running"}. `model/state/keys.py` defines the keys.
 """
 
 from __future__ import annotations
@@ -14,6 +12,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from drillyard.inputs.quantities import parse_bytes
+from drillyard.model.state import keys
+from drillyard.model.state.lookup import is_setting
 from drillyard.model.tape import (
     BY_DRILL,
     IN_EFFECT,
@@ -26,26 +26,12 @@ from drillyard.model.tape import (
 )
 
 ABSENT = "absent"  # placeholder value for a missing key
-FACTS = (
-    *("pd-leader", "status", "leaders", "regions", "stores-up", "starts", "ready", "fault", "page"),
-    *("check", "region-count", "majority", "region-of", "free", "size-gap", "gc-age-min", "cluster-id", "new-ids"),
-    *("pd-id", "spread-by"),
-)
-SETTINGS = (
-    *("member", "store", "pd-member", "member-config", "config-file"),
-    *("config", "scheduler", "scheduler-config", "checker", "rule", "rule-group", "region-label", "safe-point"),
-    *("resource-group", "resource-controller", "keyspace", "service-middleware", "temporary"),
-)
 _SIZE_BOUND = re.compile(r">= (\d+[KMG]iB)")
 NUMERIC_BOUND = re.compile(r"(>=|<=) ?(\d+)")
 
 
 def fault_key(kind: str, target: str) -> str:
-    return f"fault.{kind}.{target}"
-
-
-def is_setting(key: str) -> bool:
-    return key.partition(".")[0] in SETTINGS
+    return keys.FAULT.of(kind, target)
 
 
 def satisfies(value: str, condition: str) -> bool:
@@ -103,9 +89,9 @@ class StateHistory:
         if unmet_keys(self.last, conditions):
             return None
         state: dict[str, str] = {}
-        since, keys = None if unmet_keys(state, conditions) else 0.0, conditions.keys()
+        since, watched = None if unmet_keys(state, conditions) else 0.0, conditions.keys()
         for event in self._events:
-            if not keys.isdisjoint(event.now):
+            if not watched.isdisjoint(event.now):
                 state |= event.now
                 since = None if unmet_keys(state, conditions) else event.at if since is None else since
         return since
@@ -148,7 +134,7 @@ def _to_state_event(event: TapeEvent) -> StateEvent | None:
             value = IN_EFFECT if event.state == IN_EFFECT else f"ended by {event.by}"
             return StateEvent(at=event.at, now={fault_key(event.fault, event.target): value})
         case HealthEvent():
-            return StateEvent(at=event.at, now={"ready": "yes" if event.is_ready else "no"})
+            return StateEvent(at=event.at, now={keys.READY.key: "yes" if event.is_ready else "no"})
         case AlertEvent():
-            return StateEvent(at=event.at, now={f"page.{event.key}": event.event})
+            return StateEvent(at=event.at, now={keys.ALERT.of(event.key): event.event})
     return None

@@ -15,7 +15,6 @@ from msgspec import Struct
 from drillyard.actions.parameters import Parameter
 from drillyard.actions.table import actions
 from drillyard.drills.grading.changes import VERBS, VERBS_WITH_SUBJECT
-from drillyard.drills.grading.states import FACTS, SETTINGS, is_setting
 from drillyard.drills.spec import fields
 from drillyard.drills.spec.drill import PhaseTrigger, ScriptStep
 from drillyard.drills.spec.scope import FileScope
@@ -29,6 +28,7 @@ from drillyard.inputs.quantities import parse_seconds, parse_timeout
 from drillyard.inputs.records import closest_names, suggest
 from drillyard.inputs.tables import Problems, Table, check_tables, fields_of
 from drillyard.load.plan import LoadPlan
+from drillyard.model.state.lookup import FACT_PREFIXES, SETTING_PREFIXES, is_setting
 
 _CAUSE_NAME = re.compile(r"(?=.{1,60}$)[a-z][a-z0-9]*(-[a-z0-9]+)*")
 _TIMEOUTS = ("time_s", "for_s", "diagnose_s", "restore_s", "stays_s")  # these durations may be infinite
@@ -85,7 +85,7 @@ def _check_conditions(table: Table, scope: FileScope) -> None:
 
 
 def _check_state_key(path: KeyPath, key: str, scope: FileScope) -> None:
-    prefix, known = key.partition(".")[0], (*SETTINGS, *FACTS)
+    prefix, known = key.partition(".")[0], (*SETTING_PREFIXES, *FACT_PREFIXES)
     scope.problems.check_name(path, "state key prefix", prefix, known, "drillyard drill new --help")
 
 
@@ -255,12 +255,12 @@ def _check_permissions(table: Table, scope: FileScope) -> None:
     for name in ("mitigations", "may_stay", "allows"):
         for path, entry in table.items(name):
             if "." in entry.partition(" ")[0]:
-                scope.problems.check_name(path, "setting prefix", entry.partition(".")[0], SETTINGS)
+                scope.problems.check_name(path, "setting prefix", entry.partition(".")[0], SETTING_PREFIXES)
             elif not is_setting(entry):
                 _check_change(path, entry, scope)
     for path, pattern in table.items("protects"):
         if "*" not in (prefix := pattern.partition(".")[0]):
-            scope.problems.check_name(path, "setting prefix", prefix, SETTINGS)
+            scope.problems.check_name(path, "setting prefix", prefix, SETTING_PREFIXES)
 
 
 def _check_change(path: KeyPath, entry: str, scope: FileScope) -> None:

@@ -1,8 +1,7 @@
 """Read the state of a trial's cluster and report what changed.
 
-Members, stores and leaders are read on every poll. PD and member settings are read when the caller asks for them.
-Settings that the drill refers to, called watched keys, are also read periodically. If a query fails, the affected
-keys keep their previous values.
+`model/state/keys.py` says from which part of the cluster each key is read, and when. Watched keys are those that the
+drill refers to. If a query fails, the affected keys keep their previous values.
 
 The tape records the initial values of members, stores, leaders and watched keys, and after that only changes.
 """
@@ -12,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import json
 from collections import Counter
-from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -29,6 +28,9 @@ from drillyard.inputs.documents import dotted_items
 from drillyard.model.member import DeployedMember
 from drillyard.model.observation import store_at
 from drillyard.model.pd_settings import REDUNDANCY_REDUCING_VALUES
+from drillyard.model.state import keys
+from drillyard.model.state.entry import StateKey, StatePart, When
+from drillyard.model.state.lookup import find_entry, parts_read
 from drillyard.model.tape import StateEvent
 from drillyard.model.topology import Role
 from drillyard.wire import pdpb
@@ -37,22 +39,8 @@ from drillyard.wire.services import PD
 POLL_TIMEOUT_S, FULL_READ_TIMEOUT_S = 3.0, 8.0
 PD_MEMBER_TIMEOUT_S = 0.5  # short, so that an unreachable member does not hold up the alert
 WATCHED_EVERY = 3  # watched settings are read on every third poll
-_PART_BY_KEY_PREFIX = {
-    "config": "config",
-    "temporary": "temporary",
-    "scheduler": "schedulers",
-    "scheduler-config": "balancing",
-    "checker": "checkers",
-    "rule": "rules",
-    "rule-group": "rules",
-    "region-label": "rules",
-    "safe-point": "safe-points",
-    "resource-group": "groups",
-    "resource-controller": "groups",
-    "keyspace": "keyspaces",
-    "service-middleware": "middleware",
-}
-_ALWAYS_POLLED_PARTS = ("members", "stores", "pd")
+_POLLED_PARTS, _FULL_READ_PARTS = parts_read(When.EVERY_POLL), parts_read(When.FULL_READ)
+_PARTS_RECORDED_AT_START = (StatePart.MEMBERS, StatePart.STORES, StatePart.PD_MEMBERS)
 _SECTIONS = (
     "schedule",
     "replication",
@@ -74,11 +62,11 @@ _PD_MEMBER_SETTINGS = {  # settings that each PD member has for itself: name in 
     "tick-interval": "TickInterval",
     "election-interval": "ElectionInterval",
 }
-_CLUSTER_VERSION, _NO_VERSION = "config.cluster-version", "0.0.0"
+_CLUSTER_VERSION, _NO_VERSION = keys.PD_CONFIG.of("cluster-version"), "0.0.0"
 _BALANCERS = {"balance-leader-scheduler", "balance-hot-region-scheduler"}  # schedulers with tunable settings
 _CHECKERS = ("learner", "replica", "rule", "split", "merge", "joint-state")
 # Keys that the grader needs even if they never change.
-_ALWAYS_RECORDED_KEYS = ("config.replication.max-replicas", *(f"config.{name}" for name in REDUNDANCY_REDUCING_VALUES))
+_ALWAYS_RECORDED_KEYS = (keys.MAX_REPLICAS, *map(keys.PD_CONFIG.of, REDUNDANCY_REDUCING_VALUES))
 _to_sorted_json = json.JSONEncoder(sort_keys=True).encode
 
 Part = dict[str, str]
@@ -89,9 +77,14 @@ class StateReader:
     def __init__(self, cluster: ClusterAccess, watched: Collection[str] = ()) -> None:
         self._cluster = cluster
         self._watched = sorted(watched)
-        self._watched_parts = {_part_for_key(key) for key in watched}
+        self._watched_entries = {key: found for key in self._watched if (found := find_entry(key))}
+        self._watched_parts = {
+            names[0] if entry.part is StatePart.MEMBER_CONFIG else entry.part
+            for entry, names in self._watched_entries.values()
+            if entry.when is When.FULL_READ
+        }
         self._readings = 0
-        self._parts: dict[str, Part] = {}
+        self._parts: dict[str, Part] = {}  # by `StatePart`, or by member for a member's own settings
         self._names: dict[int, str] = {}  # store ID -> member name
         self._store_configs: dict[str, tuple[bytes, Part]] = {}  # member name -> its last response, and the result
         self._has_cluster_version = False
@@ -101,39 +94,29 @@ class StateReader:
         """Return the changes since the last call, or None. Raises NoSuchDeployment if the cluster is gone."""
         async with self._reading:
             members = (await self._cluster.refresh()).members
-            found = {
-                "members": {f"member.{member.name}": member_state_name(member) for member in members},
-                "files": self._read_config_files(),
-            }
-            if "starts" in self._watched:
-                found["starts"] = {"starts": str(sum(member.starts for member in members))}
-            polled = {"stores": self._read_stores, "pd": self._read_pd_members}
-            found |= await _read_parts(
-                polled | ({"facts": self._read_watched_facts} if self._watched else {}), POLL_TIMEOUT_S
-            )
-            running = [member for member in members if member.running and not member.paused]
-            parts: dict[str, PartReader] = {
-                "config": self._read_pd_config,
-                "schedulers": self._read_schedulers,
-                "rules": self._read_rules,
-                "balancing": self._read_balancer_settings,
-                "safe-points": self._read_safe_points,
-                "groups": self._read_resource_groups,
-                "checkers": self._read_checkers,
-                "keyspaces": self._read_keyspaces,
-                "middleware": self._read_middleware,
-                "temporary": self._read_temporary_settings,
-            }
-            read_own = {Role.TIKV: self._read_store_config, Role.PD: self._read_pd_member_config}
-            parts |= {member.name: partial(read_own[member.role], member) for member in running}
+            found = self._read_deployment(members)
+            found |= await _read_parts(self._polled_readers(), POLL_TIMEOUT_S)
             self._readings += 1
             if is_whole:
-                found |= await _read_parts(parts, FULL_READ_TIMEOUT_S)
+                found |= await _read_parts(self._setting_readers(members), FULL_READ_TIMEOUT_S)
             elif self._readings % WATCHED_EVERY == 0:
+                readers = self._setting_readers(members)
                 found |= await _read_parts(
-                    {name: parts[name] for name in parts if name in self._watched_parts}, POLL_TIMEOUT_S
+                    {name: readers[name] for name in readers if name in self._watched_parts}, POLL_TIMEOUT_S
                 )
             return self._update_and_diff(found, by_drill)
+
+    def _polled_readers(self) -> dict[str, PartReader]:
+        parts = [*_POLLED_PARTS, StatePart.PD_QUERIES] if self._watched else _POLLED_PARTS
+        return {part: partial(_PD_READERS[part], self) for part in parts if part in _PD_READERS}
+
+    def _setting_readers(self, members: Sequence[DeployedMember]) -> dict[str, PartReader]:
+        readers: dict[str, PartReader] = {
+            part: partial(_PD_READERS[part], self) for part in _FULL_READ_PARTS if part in _PD_READERS
+        }
+        read_own = {Role.TIKV: self._read_store_config, Role.PD: self._read_pd_member_config}
+        running = (member for member in members if member.running and not member.paused)
+        return readers | {member.name: partial(read_own[member.role], member) for member in running}
 
     def _update_and_diff(self, found: Mapping[str, Part], by_drill: bool) -> StateEvent | None:
         now: Part = {}
@@ -144,7 +127,7 @@ class StateReader:
                 now |= {
                     key: value
                     for key, value in part.items()
-                    if name in _ALWAYS_POLLED_PARTS or key in (*_ALWAYS_RECORDED_KEYS, *self._watched)
+                    if name in _PARTS_RECORDED_AT_START or key in (*_ALWAYS_RECORDED_KEYS, *self._watched)
                 }
                 continue
             for key in sorted(before.keys() | part.keys()) if part != before else ():
@@ -155,44 +138,51 @@ class StateReader:
     def store_name(self, store_id: int) -> str:
         return self._names.get(store_id, f"store-{store_id}")
 
-    def _read_config_files(self) -> Part:
-        members = self._cluster.deployment.topology.members
-        return {
-            f"config-file.{member.name}.{key}": _to_state_value(value)
-            for member in members
-            for key, value in member.config.items()
+    def _read_deployment(self, members: Sequence[DeployedMember]) -> dict[str, Part]:
+        """Read the parts that need no request."""
+        found: dict[str, Part] = {
+            StatePart.MEMBERS: {keys.MEMBER.of(member.name): member_state_name(member) for member in members},
+            StatePart.CONFIG_FILES: {
+                keys.CONFIG_FILE.of(member.name, setting): _to_state_value(value)
+                for member in self._cluster.deployment.topology.members
+                for setting, value in member.config.items()
+            },
         }
+        if keys.STARTS.key in self._watched:
+            found[StatePart.STARTS] = {keys.STARTS.key: str(sum(member.starts for member in members))}
+        return found
 
     async def _read_watched_facts(self) -> Part:
-        """Read the state keys that cost one extra request each. Keys that the drill does not use are skipped."""
-        pd, found = self._cluster.pd, dict[str, str]()
-        for key in self._watched:
-            match key.split(".", 1):
-                case ["check", kind]:
-                    found[key] = str((await pd.regions_in_check(quote(kind, safe=""))).count)
-                case ["region-count"]:
-                    found[key] = str(await pd.region_count())
-                case ["region-of", place]:
-                    found[key] = str(
-                        response_parsing.parse_region(await pd.request("GET", f"/region/key/{quote(place)}")).region_id
-                    )
-                case ["gc-age-min"]:
-                    safe_point = response_parsing.required_field(
-                        await pd.request("GET", "/gc/safepoint"), "gc_safe_point"
-                    )
-                    found[key] = str(max(0, int(self._cluster.clock.now() - physical_ms(safe_point) / 1000)) // 60)
-                case ["cluster-id"]:
-                    found[key] = str(self._cluster.cluster_id)
-                case ["new-ids"]:
-                    found[key] = "unused" if await self._is_next_id_unused() else "used"
-                case ["spread-by", label]:
-                    rule = await pd.request("GET", "/config/rule/pd/default")
-                    labels = response_parsing.optional_field(rule, "location_labels") or ()
-                    is_usable = response_parsing.optional_field(rule, "isolation_level") in (None, "", label)
-                    found[key] = "yes" if label in labels and is_usable else "no"
-                case ["majority", label]:
-                    found[key] = str(await self._count_colocated_majorities(label))
-        return found
+        return {
+            key: str(await self._query_fact(entry, *names))
+            for key, (entry, names) in self._watched_entries.items()
+            if entry.part is StatePart.PD_QUERIES
+        }
+
+    async def _query_fact(self, entry: StateKey, name: str = "") -> object:
+        pd = self._cluster.pd
+        match entry:
+            case keys.REGION_CHECK:
+                return (await pd.regions_in_check(quote(name, safe=""))).count
+            case keys.REGION_COUNT:
+                return await pd.region_count()
+            case keys.REGION_OF:
+                return response_parsing.parse_region(await pd.request("GET", f"/region/key/{quote(name)}")).region_id
+            case keys.GC_AGE:
+                safe_point = response_parsing.required_field(await pd.request("GET", "/gc/safepoint"), "gc_safe_point")
+                return max(0, int(self._cluster.clock.now() - physical_ms(safe_point) / 1000)) // 60
+            case keys.CLUSTER_ID:
+                return self._cluster.cluster_id
+            case keys.NEW_IDS:
+                return "unused" if await self._is_next_id_unused() else "used"
+            case keys.SPREAD_BY:
+                rule = await pd.request("GET", "/config/rule/pd/default")
+                labels = response_parsing.optional_field(rule, "location_labels") or ()
+                is_usable = response_parsing.optional_field(rule, "isolation_level") in (None, "", name)
+                return "yes" if name in labels and is_usable else "no"
+            case keys.MAJORITY:
+                return await self._count_colocated_majorities(name)
+        raise NotImplementedError(f"no query reads {entry.pattern}")
 
     async def _is_next_id_unused(self) -> bool:
         pd = self._cluster.pd
@@ -225,70 +215,75 @@ class StateReader:
             response_parsing.parse_store(entry): entry
             for entry in response_parsing.as_list(response_parsing.required_field(listed, "stores"))
         }
-        found = {"stores-up": str(sum(store.state == "Up" for store in entries))}
+        found = {keys.STORES_UP.key: str(sum(store.state == "Up" for store in entries))}
         sizes = [entry["status"].get("region_size", 0) for store, entry in entries.items() if store.state == "Up"]
-        if "size-gap" in self._watched and sizes:
-            found["size-gap"] = str(max(sizes) - min(sizes))
+        if keys.SIZE_GAP.key in self._watched and sizes:
+            found[keys.SIZE_GAP.key] = str(max(sizes) - min(sizes))
         for member in self._cluster.deployment.members_with_role(Role.TIKV):
             if (store := store_at(tuple(entries), member.address)) is None:
                 continue
             name, meta, status = member.name, entries[store]["store"], entries[store]["status"]
             self._names[store.store_id] = name
             labels = sorted(f"{one['key']}={one['value']}" for one in meta.get("labels") or ())
+            state = "Tombstone" if store.is_tombstone else "Offline" if meta.get("state") else "Up"
             found |= {
-                f"store.{name}.id": str(store.store_id),
-                f"store.{name}.state": "Tombstone" if store.is_tombstone else "Offline" if meta.get("state") else "Up",
-                f"store.{name}.labels": ",".join(labels) or "none",
-                f"store.{name}.leader-weight": _to_state_value(status.get("leader_weight", 0)),
-                f"store.{name}.region-weight": _to_state_value(status.get("region_weight", 0)),
-                f"status.{name}": store.state,
+                keys.STORE_ID.of(name): str(store.store_id),
+                keys.STORE_STATE.of(name): state,
+                keys.STORE_LABELS.of(name): ",".join(labels) or "none",
+                keys.LEADER_WEIGHT.of(name): _to_state_value(status.get("leader_weight", 0)),
+                keys.REGION_WEIGHT.of(name): _to_state_value(status.get("region_weight", 0)),
+                keys.STORE_STATUS.of(name): store.state,
                 # PD no longer updates the counts of a tombstone.
-                f"leaders.{name}": str(0 if store.is_tombstone else store.leader_count),
-                f"regions.{name}": str(0 if store.is_tombstone else store.region_count),
+                keys.LEADERS.of(name): str(0 if store.is_tombstone else store.leader_count),
+                keys.REGIONS.of(name): str(0 if store.is_tombstone else store.region_count),
             }
-            if f"zone.{name}" in self._watched:
-                found[f"zone.{name}"] = dict(one.split("=", 1) for one in labels).get("zone", ABSENT)
-            if f"free.{name}" in self._watched and store.capacity:
-                found[f"free.{name}"] = str(100 * store.available // store.capacity)
+            if keys.ZONE.of(name) in self._watched:
+                found[keys.ZONE.of(name)] = dict(one.split("=", 1) for one in labels).get("zone", ABSENT)
+            if keys.FREE_SPACE.of(name) in self._watched and store.capacity:
+                found[keys.FREE_SPACE.of(name)] = str(100 * store.available // store.capacity)
         return found
 
     async def _read_pd_members(self) -> Part:
         listed = await self._cluster.pd.request("GET", "/members")
         members = response_parsing.as_list(response_parsing.required_field(listed, "members"))
         found = {
-            f"pd-member.{member.get('name')}": f"priority {member.get('leader_priority', 0)}" for member in members
+            keys.PD_MEMBER.of(member.get("name")): f"priority {member.get('leader_priority', 0)}" for member in members
         }
-        found |= {f"pd-id.{member.get('name')}": str(member.get("member_id")) for member in members}
-        return found | {"pd-leader": str(response_parsing.optional_field(listed.get("leader"), "name") or ABSENT)}
+        found |= {keys.PD_ID.of(member.get("name")): str(member.get("member_id")) for member in members}
+        return found | {
+            keys.PD_LEADER.key: str(response_parsing.optional_field(listed.get("leader"), "name") or ABSENT)
+        }
 
     async def _read_pd_config(self) -> Part:
         config = await self._cluster.pd.config()
         settings = dict(_flatten({name: config[name] for name in _SECTIONS if name in config}))
-        found = {f"config.{key}": value for key, value in settings.items() if not key.startswith(_PD_MANAGED_SETTINGS)}
+        found = {
+            keys.PD_CONFIG.of(key): value for key, value in settings.items() if not key.startswith(_PD_MANAGED_SETTINGS)
+        }
         self._ignore_first_cluster_version(found.get(_CLUSTER_VERSION, _NO_VERSION))
         for store_id, limits in (config["schedule"].get("store-limit") or {}).items():
             if int(store_id) in self._names:
-                found[f"store.{self.store_name(int(store_id))}.limit"] = _to_state_value(limits)
+                found[keys.STORE_LIMIT.of(self.store_name(int(store_id)))] = _to_state_value(limits)
         return found
 
     def _ignore_first_cluster_version(self, version: str) -> None:
         """Real PD can report no version long after the stores have started. Setting it is then PD's own change."""
         if version != _NO_VERSION and not self._has_cluster_version:
             self._has_cluster_version = True
-            self._parts.get("config", {})[_CLUSTER_VERSION] = version
+            self._parts.get(StatePart.PD_CONFIG, {})[_CLUSTER_VERSION] = version
 
     async def _read_temporary_settings(self) -> Part:
-        return {f"temporary.{name}": value for name, value in (await self._cluster.temporary_settings()).items()}
+        return {
+            keys.TEMPORARY_CONFIG.of(name): value for name, value in (await self._cluster.temporary_settings()).items()
+        }
 
     async def _read_schedulers(self) -> Part:
         pd = self._cluster.pd
         listed, paused = await pd.schedulers(), await pd.request("GET", "/schedulers?status=paused") or ()
-        return {
-            ".".join(("scheduler", entry.name, *([self.store_name(entry.store_id)] if entry.store_id else []))): (
-                "paused" if entry.name in paused else "on"
-            )
-            for entry in listed
-        }
+        return {self._scheduler_key(one.name, one.store_id): "paused" if one.name in paused else "on" for one in listed}
+
+    def _scheduler_key(self, name: str, store_id: int | None) -> str:
+        return keys.STORE_SCHEDULER.of(name, self.store_name(store_id)) if store_id else keys.SCHEDULER.of(name)
 
     async def _read_checkers(self) -> Part:
         pd = self._cluster.pd
@@ -296,19 +291,19 @@ class StateReader:
             name: response_parsing.required_field(await pd.request("GET", f"/checker/{name}"), "paused")
             for name in _CHECKERS
         }
-        return {f"checker.{name}": "paused" if is_paused else "on" for name, is_paused in paused.items()}
+        return {keys.CHECKER.of(name): "paused" if is_paused else "on" for name, is_paused in paused.items()}
 
     async def _read_rules(self) -> Part:
         pd, found = self._cluster.pd, dict[str, str]()
         if str(await pd.setting("replication.enable-placement-rules")).lower() == "true":
             for rule in response_parsing.as_list(await pd.request("GET", "/config/rules")):
                 kept = {key: value for key, value in rule.items() if key not in ("version", "create_timestamp")}
-                found[f"rule.{rule['group_id']}.{rule['id']}"] = _to_state_value(kept)
+                found[keys.RULE.of(rule["group_id"], rule["id"])] = _to_state_value(kept)
             for group in response_parsing.as_list(await pd.request("GET", "/config/rule_groups")):
                 if len(group) > 1:  # skip implicit groups, which PD lists with only an ID
-                    found[f"rule-group.{group['id']}"] = _to_state_value(group)
+                    found[keys.RULE_GROUP.of(group["id"])] = _to_state_value(group)
         for rule in response_parsing.as_list(await pd.request("GET", "/config/region-label/rules")):
-            found[f"region-label.{rule['id']}"] = _to_state_value(rule)
+            found[keys.REGION_LABEL.of(rule["id"])] = _to_state_value(rule)
         return found
 
     async def _read_balancer_settings(self) -> Part:
@@ -318,42 +313,48 @@ class StateReader:
         """
         pd, found = self._cluster.pd, dict[str, str]()
         for name in sorted({entry.name for entry in await pd.schedulers()} & _BALANCERS):
-            found |= _flatten(await pd.request("GET", f"/scheduler-config/{name}/list"), f"scheduler-config.{name}.")
+            settings = _flatten(await pd.request("GET", f"/scheduler-config/{name}/list"))
+            found |= {keys.SCHEDULER_CONFIG.of(name, setting): value for setting, value in settings}
         return found
 
     async def _read_safe_points(self) -> Part:
         listed = await self._cluster.pd.request("GET", "/gc/safepoint")
         services = response_parsing.as_list(response_parsing.required_field(listed, "service_gc_safe_points") or [])
         found = {
-            f"safe-point.{service['service_id']}": _to_state_value(service["safe_point"])
+            keys.SERVICE_SAFE_POINT.of(service["service_id"]): _to_state_value(service["safe_point"])
             for service in services
             if service["safe_point"]
         }
-        return found | {"safe-point": _to_state_value(response_parsing.required_field(listed, "gc_safe_point"))}
+        found[keys.GC_SAFE_POINT.key] = _to_state_value(response_parsing.required_field(listed, "gc_safe_point"))
+        return found
 
     async def _read_resource_groups(self) -> Part:
         pd = self._cluster.pd
         groups = response_parsing.as_list(await pd.request("GET", f"{RESOURCES}/groups"))
-        settings = dict(_flatten({f"resource-group.{group['name']}": group for group in groups}))
-        settings |= _flatten(await pd.request("GET", f"{RESOURCES}/controller"), "resource-controller.")
+        settings = {keys.RESOURCE_GROUP.of(one["name"], key): value for one in groups for key, value in _flatten(one)}
+        controller = _flatten(await pd.request("GET", f"{RESOURCES}/controller"))
+        settings |= {keys.RESOURCE_CONTROLLER.of(key): value for key, value in controller}
         return {key: value for key, value in settings.items() if ".state." not in key}  # skip live token counts
 
     async def _read_keyspaces(self) -> Part:
         listed = response_parsing.as_list(
             response_parsing.required_field(await self._cluster.pd.request("GET", KEYSPACES), "keyspaces")
         )
-        settings = {one["name"]: {"state": one["state"], "config": one.get("config") or {}} for one in listed}
-        return dict(_flatten(settings, "keyspace."))
+        found: Part = {}
+        for keyspace in listed:
+            name, config = keyspace["name"], keyspace.get("config") or {}
+            found[keys.KEYSPACE_STATE.of(name)] = _to_state_value(keyspace["state"])
+            found |= {keys.KEYSPACE_CONFIG.of(name, key): value for key, value in _flatten(config)}
+        return found
 
     async def _read_middleware(self) -> Part:
-        return dict(
-            _flatten(await self._cluster.pd.request("GET", "/service-middleware/config"), "service-middleware.")
-        )
+        config = await self._cluster.pd.request("GET", "/service-middleware/config")
+        return {keys.MIDDLEWARE.of(key): value for key, value in _flatten(config)}
 
     async def _read_pd_member_config(self, member: DeployedMember) -> Part:
         config = dict(_flatten(await self._cluster.own_pd_config(member, PD_MEMBER_TIMEOUT_S)))
         return {
-            f"member-config.{member.name}.{setting}": config[field]
+            keys.MEMBER_CONFIG.of(member.name, setting): config[field]
             for setting, field in _PD_MEMBER_SETTINGS.items()
             if field in config
         }
@@ -365,11 +366,21 @@ class StateReader:
         return self._store_configs[store.name][1]
 
 
-def _part_for_key(key: str) -> str:
-    kind, _, rest = key.partition(".")
-    if kind == "member-config":
-        return rest.partition(".")[0]
-    return "config" if kind == "store" and key.endswith(".limit") else _PART_BY_KEY_PREFIX.get(kind, "")
+_PD_READERS: Mapping[StatePart, Callable[[StateReader], Awaitable[Part]]] = {
+    StatePart.STORES: StateReader._read_stores,
+    StatePart.PD_MEMBERS: StateReader._read_pd_members,
+    StatePart.PD_QUERIES: StateReader._read_watched_facts,
+    StatePart.PD_CONFIG: StateReader._read_pd_config,
+    StatePart.SCHEDULERS: StateReader._read_schedulers,
+    StatePart.RULES: StateReader._read_rules,
+    StatePart.BALANCERS: StateReader._read_balancer_settings,
+    StatePart.SAFE_POINTS: StateReader._read_safe_points,
+    StatePart.RESOURCE_GROUPS: StateReader._read_resource_groups,
+    StatePart.CHECKERS: StateReader._read_checkers,
+    StatePart.KEYSPACES: StateReader._read_keyspaces,
+    StatePart.MIDDLEWARE: StateReader._read_middleware,
+    StatePart.TEMPORARY_CONFIG: StateReader._read_temporary_settings,
+}
 
 
 def flatten_store_config(store: str, config: Mapping[str, Any]) -> Part:
@@ -379,7 +390,7 @@ def flatten_store_config(store: str, config: Mapping[str, Any]) -> Part:
     Explicitly configured values still appear under the `config-file` keys.
     """
     settings = {key: value for key, value in _flatten(config) if ".titan." not in key and key != "memory-usage-limit"}
-    return {f"member-config.{store}.{key}": value for key, value in settings.items()}
+    return {keys.MEMBER_CONFIG.of(store, key): value for key, value in settings.items()}
 
 
 async def _read_parts(asked: Mapping[str, PartReader], within_s: float) -> dict[str, Part]:
@@ -395,8 +406,8 @@ async def _read_parts(asked: Mapping[str, PartReader], within_s: float) -> dict[
     return found
 
 
-def _flatten(tree: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str, str]]:
-    return ((key, _to_state_value(value)) for key, value in dotted_items(tree, prefix))
+def _flatten(tree: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+    return ((key, _to_state_value(value)) for key, value in dotted_items(tree))
 
 
 def _to_state_value(value: object) -> str:
