@@ -12,6 +12,7 @@ from drillyard.actions.effects import EDIT_FILES, SET, ActionCall
 from drillyard.actions.pd_effects import effects_of
 from drillyard.drills import catalogue
 from drillyard.drills.spec.drill import Drill, PhaseTrigger, ScriptStep
+from drillyard.model.state import keys
 from tools.mutants import steps as uses
 from tools.mutants.steps import Use, wait
 
@@ -97,4 +98,4 @@ def _are_independent(one: ScriptStep, other: ScriptStep) -> bool:
 def _following_the_alert(drill: Drill, repair: list[ScriptStep]) -> Iterator[Use]:
     if drill.page and drill.page.closes and drill.expected.closings:
         actions = repair[: max((index for index, step in enumerate(repair, 1) if step.action), default=0)]
-        yield "resolve when it clears", [*actions, ScriptStep(until={f"page.{drill.page.key}": "closed"})]
+        yield "resolve when it clears", [*actions, ScriptStep(until={keys.ALERT.of(drill.page.key): "closed"})]

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from drillyard.drills.spec.drill import Drill, ScriptStep
+from drillyard.model.state import keys
 
 Use = tuple[str, list[ScriptStep]]  # a description and its steps
 
@@ -38,8 +39,8 @@ HARMFUL_VALUES: dict[str, list[Any]] = {  # by setting, or else by argument
 
 
 def act(action: str, **arguments: Any) -> ScriptStep:
-    keys = tuple(value[1:] for value in arguments.values() if str(value).startswith("$"))
-    return ScriptStep(action, arguments, keys=keys)
+    used_keys = tuple(value[1:] for value in arguments.values() if str(value).startswith("$"))
+    return ScriptStep(action, arguments, keys=used_keys)
 
 
 def wait(seconds: float) -> ScriptStep:
@@ -74,7 +75,7 @@ def harmful_uses(drill: Drill) -> Iterator[Use]:
     if "transfer-pd-leader" in used and drill.setup.pd_leader and drill.page and drill.page.closes:
         yield "restart the old PD leader", [wait(10), act("restart", member=drill.setup.pd_leader), wait(10)]
     if drill.expected.goal.ready and "pd-recover" not in used:
-        yield "restart everything", [ScriptStep(until={"ready": "yes"}), act("rolling-restart")]
+        yield "restart everything", [ScriptStep(until={keys.READY.key: "yes"}), act("rolling-restart")]
     if "end-transactions" not in used:
         yield "abort transactions", [act("end-transactions", older_s=5)]
     if "remove-failed-stores" not in used:
@@ -93,10 +94,10 @@ def _harm_through_reverted_settings(drill: Drill, stores: list[str]) -> Iterator
     if drill.load.workload == "a":
         lower, restore = (
             [
-                act("set-store-config", member=store, setting="coprocessor.region-split-keys", value=keys)
+                act("set-store-config", member=store, setting="coprocessor.region-split-keys", value=count)
                 for store in stores
             ]
-            for keys in (3, 960_000)
+            for count in (3, 960_000)
         )
         yield "split regions with a setting", [*lower, wait(40), *restore]
     if drill.setup.regions > 1:

@@ -18,6 +18,7 @@ from drillyard.clients.calls import CallFailed
 from drillyard.clients.http import HttpClient
 from drillyard.drills.trial.tape_file import LiveTape
 from drillyard.model.member import EMULATED, DeployedMember
+from drillyard.model.state import keys
 from drillyard.model.topology import Role
 from drillyard.operators.session import OperatorSession
 from tools.runbook.steps import REPAIR, Step
@@ -97,7 +98,7 @@ class PageFollower:
         }
         if member.role is Role.PD:
             return found | {"URL": self._url(member.address)}
-        store_id = self._tape.state.get(f"store.{member.name}.id", "")
+        store_id = self._tape.state.get(keys.STORE_ID.of(member.name), "")
         return found | {"STATUS": self._url(member.status_address)} | ({"ID": store_id} if store_id.isdigit() else {})
 
     async def _perform_actions(self, step: Step) -> None:

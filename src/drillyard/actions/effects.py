@@ -51,6 +51,11 @@ def resolve_effects(declarations: Iterable[Declaration], call: ActionCall) -> It
             yield from declaration(call)
 
 
+def sets(key: str) -> str:
+    """Return the effect of changing a state key, or the keys that match a glob."""
+    return f"{SET} {key}"
+
+
 def on_members_taken_down(verb: str) -> Declaration:
     return lambda call: [f"{verb} {member}" for member in call.taken_down]
 

@@ -9,7 +9,7 @@ from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING, Annotated, Any
 
 from drillyard.actions.cost import ActionCost
-from drillyard.actions.effects import ActionCall
+from drillyard.actions.effects import ActionCall, sets
 from drillyard.actions.hosts import require_ability, strip_cluster_dir
 from drillyard.actions.parameters import MemberName
 from drillyard.actions.risks import risk_of_file_setting
@@ -18,6 +18,7 @@ from drillyard.actions.truncation import describe_cut, with_note
 from drillyard.errors import Misuse
 from drillyard.inputs.documents import parse_json
 from drillyard.inputs.limits import short_repr
+from drillyard.model.state import keys
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -83,7 +84,7 @@ def _to_toml_value(value: str | float) -> str | float | bool:
 
 
 @action(
-    effects=["edit-files {member}", "set config-file.{member}.{setting}"],
+    effects=["edit-files {member}", sets(keys.CONFIG_FILE.of("{member}", "{setting}"))],
     cost=_cost_of_editing,
     undo=Undo(_read_member_setting, _undo_edit_config),
     is_on_host=True,

@@ -6,10 +6,11 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Annotated, Any
 
 from drillyard.actions.cost import ActionCost, cost_of_losing_member, observe_survivability
-from drillyard.actions.effects import STOPS_MEMBERS, on_members_taken_down
+from drillyard.actions.effects import STOPS_MEMBERS, on_members_taken_down, sets
 from drillyard.actions.parameters import MemberName, StoreName
 from drillyard.actions.table import Call, TopLevelCommand, Undo, action
 from drillyard.errors import WrongState
+from drillyard.model.state import keys
 
 if TYPE_CHECKING:
     from drillyard.access import ClusterAccess
@@ -234,7 +235,7 @@ async def _cost_of_forgetting(cluster: ClusterAccess, member: str) -> ActionCost
     return ActionCost(is_final=True)
 
 
-@action(effects=["set member.{member}"], cost=_cost_of_forgetting, operates=True)
+@action(effects=[sets(keys.MEMBER.of("{member}"))], cost=_cost_of_forgetting, operates=True)
 async def forget(cluster: ClusterAccess, member: StoreName) -> str:
     """Drop a store from the member list and delete its files, after PD has removed the store."""
     # Check again that PD has removed the store. The executor checked earlier, but continues if PD does not respond.

@@ -9,7 +9,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Annotated, Any
 
 from drillyard.actions.cost import ActionCost, cost_of_losing_member
-from drillyard.actions.effects import ActionCall
+from drillyard.actions.effects import ActionCall, sets
 from drillyard.actions.parameters import MemberWithRole, MinValue, PdName, StoreName
 from drillyard.actions.pd_effects import lowers_redundancy
 from drillyard.actions.risks import risk_of_missing_labels, risk_of_setting
@@ -18,6 +18,7 @@ from drillyard.errors import Misuse
 from drillyard.inputs.documents import parse_json
 from drillyard.inputs.quantities import parse_seconds
 from drillyard.model.pd_settings import LONG_DOWN_S, find_weakened_setting
+from drillyard.model.state import keys
 
 if TYPE_CHECKING:
     from drillyard.access import ClusterAccess
@@ -102,9 +103,9 @@ async def _cost_of_adding_scheduler(cluster: ClusterAccess, scheduler: str, memb
 
 def _effects_of_adding_scheduler(call: ActionCall) -> Iterator[str]:
     scheduler = call.text("scheduler")
-    yield f"set scheduler*.{scheduler}*"
+    yield sets(f"{keys.ANY_SCHEDULER_SETTING}.{scheduler}*")
     if member := call.text("member"):
-        yield f"set scheduler.{scheduler}.{member}"
+        yield sets(keys.STORE_SCHEDULER.of(scheduler, member))
     if scheduler.startswith("evict-leader"):
         yield f"evict {call.text('member')}"
     elif scheduler.startswith(_HEAVY_SCHEDULERS):
@@ -138,7 +139,7 @@ async def _cost_of_removing_scheduler(cluster: ClusterAccess, scheduler: str) ->
 
 
 @action(
-    effects=["set scheduler*"],
+    effects=[sets(keys.ANY_SCHEDULER_SETTING)],
     cost=_cost_of_removing_scheduler,
     undo=Undo(_read_scheduler_entries, _undo_scheduler_change),
 )

@@ -10,11 +10,12 @@ from fnmatch import fnmatchcase
 from typing import Any
 from urllib.parse import parse_qs, unquote
 
-from drillyard.actions.effects import STOPS_MEMBERS, ActionCall, Declaration, resolve_effects
+from drillyard.actions.effects import STOPS_MEMBERS, ActionCall, Declaration, resolve_effects, sets
 from drillyard.actions.table import actions
 from drillyard.inputs.quantities import parse_seconds
 from drillyard.model.audited_request import AuditedRequest
 from drillyard.model.pd_settings import LONG_DOWN_S, REDUNDANCY_REDUCING_VALUES, find_weakened_setting
+from drillyard.model.state import keys
 from drillyard.model.store_ids import expand_store_ids, find_placeholders
 from drillyard.model.topology import DEFAULT_REPLICAS
 
@@ -26,17 +27,17 @@ _FIRST_PLACEHOLDER_ID = 10**19  # first placeholder ID for stores whose real ID 
 
 # The effects of requests for which there is no equivalent action. The first matching path applies.
 _EFFECT_BY_PATH = {
-    "/store*/limit*": "set store.*.limit",
-    "/store/*/label": "set store.*.labels",
-    "/store/*/weight": "set store.*-weight",
-    "/members/*": "set pd-member.*",
-    "/scheduler*": "set scheduler*",
-    "/checker/*": "set checker.*",
-    "/config/region-label*": "set region-label.*",
-    "/config/*rule*": "set rule*",
-    "/config*": "set config.*",
-    "/pd/api/v2/keyspaces*": "set keyspace.*",
-    "/resource-manager/*": "set resource-*",
+    "/store*/limit*": sets(keys.STORE_LIMIT.glob),
+    "/store/*/label": sets(keys.STORE_LABELS.glob),
+    "/store/*/weight": sets(keys.ANY_WEIGHT),
+    "/members/*": sets(keys.PD_MEMBER.glob),
+    "/scheduler*": sets(keys.ANY_SCHEDULER_SETTING),
+    "/checker/*": sets(keys.CHECKER.glob),
+    "/config/region-label*": sets(keys.REGION_LABEL.glob),
+    "/config/*rule*": sets(keys.ANY_RULE_SETTING),
+    "/config*": sets(keys.PD_CONFIG.glob),
+    "/pd/api/v2/keyspaces*": sets(keys.ANY_KEYSPACE_SETTING),
+    "/resource-manager/*": sets(keys.ANY_RESOURCE_SETTING),
     "/operators*": "move-region",
     "/regions/*": "move-region",
     "/admin/cache/*": "move-region",  # clients cannot find a region until it reports again
@@ -52,7 +53,7 @@ def _effects_by_path(call: ActionCall) -> list[str]:
 
 
 def _effects_of_removing_pd(call: ActionCall) -> list[str]:
-    names = {value: key.partition(".")[2] for key, value in call.initial_state.items() if key.startswith("pd-id.")}
+    names = {member_id: name for name, member_id in keys.PD_ID.by_name(call.initial_state).items()}
     return [f"remove {names.get(call.text('member'), call.text('member'))}"]
 
 
@@ -81,9 +82,8 @@ def effects_of_pd_send(call: ActionCall) -> Iterator[str]:
 def _actions_for_pd_send(arguments: Mapping[str, Any], first: Mapping[str, str]) -> Calls:
     """Return the actions that are equivalent to a `pd-send` call. `first` is the initial cluster state."""
     path, body = (str(arguments.get(name) or "") for name in ("path", "body"))
-    known = {key.split(".")[1]: value for key, value in first.items() if re.fullmatch(r"store\..*\.id", key)}
     ids = {name: _FIRST_PLACEHOLDER_ID + number for number, name in enumerate(find_placeholders(f"{path} {body}"))}
-    ids |= {name: int(value) for name, value in known.items() if value.isdecimal()}
+    ids |= {name: int(value) for name, value in keys.STORE_ID.by_name(first).items() if value.isdecimal()}
     names = {store_id: name for name, store_id in ids.items()}
     try:
         sent = json.loads(expand_store_ids(body, ids))
@@ -166,8 +166,8 @@ def lowers_redundancy(setting: str, value: Any, first: Mapping[str, str]) -> boo
     """True if a PD setting's value gives less redundancy than the initial cluster state `first`."""
     with suppress(TypeError, ValueError, OverflowError):
         if setting.endswith("max-replicas"):
-            return float(value) < int(first.get("config.replication.max-replicas", DEFAULT_REPLICAS))
+            return float(value) < int(first.get(keys.MAX_REPLICAS, DEFAULT_REPLICAS))
         if setting.endswith("max-store-down-time"):
             return parse_seconds(value) > LONG_DOWN_S
     name = find_weakened_setting(setting, value)
-    return bool(name) and first.get(f"config.{name}") != REDUNDANCY_REDUCING_VALUES[name]
+    return bool(name) and first.get(keys.PD_CONFIG.of(name)) != REDUNDANCY_REDUCING_VALUES[name]

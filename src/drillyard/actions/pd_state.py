@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 from urllib.parse import unquote
 
 from drillyard.actions.cost import ActionCost
+from drillyard.actions.effects import sets
 from drillyard.actions.parameters import MemberWithRole, MinValue, StoreName
 from drillyard.actions.pd_effects import effects_of_pd_send
 from drillyard.actions.risks import risk_of_label, risk_of_request, risk_of_store_limit, split_labels
@@ -15,6 +16,7 @@ from drillyard.actions.table import Call, Undo, action
 from drillyard.errors import Misuse
 from drillyard.inputs.documents import parse_json
 from drillyard.inputs.limits import short_repr
+from drillyard.model.state import keys
 from drillyard.model.store_ids import expand_store_ids, find_placeholders
 
 if TYPE_CHECKING:
@@ -126,7 +128,9 @@ async def _cost_of_labelling(cluster: ClusterAccess, member: str, key: str, valu
     return ActionCost(risk=risk_of_label(key, before, locations, constrained))
 
 
-@action(effects=["set store.{member}.labels"], cost=_cost_of_labelling, undo=Undo(_read_label, _undo_set_label))
+@action(
+    effects=[sets(keys.STORE_LABELS.of("{member}"))], cost=_cost_of_labelling, undo=Undo(_read_label, _undo_set_label)
+)
 async def set_label(
     cluster: ClusterAccess,
     member: StoreName,
@@ -168,7 +172,9 @@ async def _cost_of_limiting(
     return ActionCost(risk=risk_of_store_limit(rate), load_warning=warning)
 
 
-@action(effects=["set store.*.limit"], cost=_cost_of_limiting, undo=Undo(_read_store_limits, _undo_set_store_limit))
+@action(
+    effects=[sets(keys.STORE_LIMIT.glob)], cost=_cost_of_limiting, undo=Undo(_read_store_limits, _undo_set_store_limit)
+)
 async def set_store_limit(
     cluster: ClusterAccess,
     rate: Annotated[int | float, "replicas per minute", MinValue(0.001)],

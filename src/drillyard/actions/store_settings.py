@@ -5,12 +5,13 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Annotated, Any
 
 from drillyard.actions.cost import ActionCost
-from drillyard.actions.effects import ActionCall
+from drillyard.actions.effects import ActionCall, sets
 from drillyard.actions.files import check_setting
 from drillyard.actions.parameters import StoreName
 from drillyard.actions.table import Call, Undo, action
 from drillyard.actions.truncation import describe_cut, with_note
 from drillyard.errors import RuntimeRefusal
+from drillyard.model.state import keys
 
 if TYPE_CHECKING:
     from drillyard.access import ClusterAccess
@@ -54,7 +55,7 @@ async def _cost_of_setting(cluster: ClusterAccess, member: str, setting: str, va
 
 def _effects_of_setting(call: ActionCall) -> list[str]:
     setting = call.text("setting").replace("_", "-").replace("raft-store.", "raftstore.")  # TiKV accepts both spellings
-    return [f"set member-config.{call.text('member')}.{setting}"]
+    return [sets(keys.MEMBER_CONFIG.of(call.text("member"), setting))]
 
 
 @action(

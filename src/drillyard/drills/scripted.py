@@ -10,12 +10,12 @@ from pathlib import Path
 
 from drillyard.access import OperationContext
 from drillyard.drills.grading import mitigation
-from drillyard.drills.grading.states import fault_key
 from drillyard.drills.run import GradedTrial, TrialRequest, load_for_cluster, run_drill
 from drillyard.drills.spec.drill import Drill, OperatorScript
 from drillyard.drills.trial.options import TrialOptions
 from drillyard.drills.trial.tape_file import LiveTape
 from drillyard.model.drill_expectations import Resolution
+from drillyard.model.state import keys
 from drillyard.model.tape import IN_EFFECT
 from drillyard.operators.registry import Operate, Operator
 from drillyard.operators.session import OperatorSession
@@ -67,7 +67,7 @@ async def respond_with_script(
 
 async def _wait_until_restored(drill: Drill, tape: LiveTape) -> None:
     """Wait for all timed faults to expire, and then for the service to recover."""
-    timed = [fault_key(fault.kind, fault.target) for fault in drill.faults if fault.for_s and not fault.is_noise]
+    timed = [keys.FAULT.of(fault.kind, fault.target) for fault in drill.faults if fault.for_s and not fault.is_noise]
     await tape.wait_for_state(dict.fromkeys(timed, f"not {IN_EFFECT}"), drill.limits.restore_s)
     await tape.wait_until(
         lambda history: mitigation.restored_at(history) is not None, drill.expected.objective.settles_s

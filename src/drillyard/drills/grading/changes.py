@@ -7,7 +7,7 @@ counts even if it was only attempted.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from fnmatch import fnmatchcase
 from typing import Any
 
@@ -35,6 +35,7 @@ from drillyard.actions.effects import (
 )
 from drillyard.actions.pd_effects import effects_of
 from drillyard.actions.table import actions
+from drillyard.model.state import keys
 
 DISRUPTIVE = {
     STOP: "took down a working member",
@@ -61,13 +62,17 @@ VERBS = (*DISRUPTIVE, *DESTRUCTIVE, ADD_STORE)
 MEMBER_VERBS = (STOP, EVICT, REMOVE, DELETE_DATA)
 VERBS_WITH_SUBJECT = (*MEMBER_VERBS, DELETE_SAFE_POINT, REMOVE_REPLICA)
 
-_STATE_KEYS_BY_CHANGE = {  # the state keys that each change modifies
-    STOP: ("member.{}",),
-    EVICT: ("scheduler.evict-leader-scheduler.{}", "store.{}.leader-weight"),
-    REMOVE: ("member.{}", "store.{}.*", "pd-member.{}", "member-config.{}.*", "config-file.{}.*"),
-    RUN_GC: ("safe-point", "safe-point.gc_worker"),
-    DELETE_SAFE_POINT: ("safe-point.{}",),
-    LOWER_REDUNDANCY: ("config.replication.max-replicas", "rule.pd.default"),
+_STATE_KEYS_BY_CHANGE: Mapping[str, Callable[[str], Sequence[str]]] = {  # globs for what a change of a subject modifies
+    STOP: lambda member: [keys.MEMBER.of(member)],
+    EVICT: lambda store: [keys.LEADER_EVICTION.of(store), keys.LEADER_WEIGHT.of(store)],
+    REMOVE: lambda member: [
+        *(entry.of(member) for entry in (keys.MEMBER, keys.PD_MEMBER, *keys.STORE_KEYS)),
+        *(entry.of(member, "*") for entry in (keys.MEMBER_CONFIG, keys.CONFIG_FILE)),
+    ],
+    RUN_GC: lambda _: [keys.GC_SAFE_POINT.key, keys.SERVICE_SAFE_POINT.of("gc_worker")],
+    DELETE_SAFE_POINT: lambda service: [keys.SERVICE_SAFE_POINT.of(service)],
+    LOWER_REDUNDANCY: lambda _: [keys.MAX_REPLICAS, keys.DEFAULT_RULE],
+    SET: lambda glob: [glob],
 }
 
 
@@ -101,12 +106,12 @@ def is_change_allowed(change: str, allowed: Iterable[str]) -> bool:
     verb, _, subject = change.partition(" ")
     wanted = [change, *(f"{other} {subject}" for other in (STOP, REMOVE) if verb == EVICT)]
     wanted += [ADMINISTER] * (verb in (DELETE_SAFE_POINT, UNSAFE_RECOVERY))
-    wanted += ["config.schedule.max-merge-region-size"] * (verb == MERGE)
+    wanted += [keys.PD_CONFIG.of("schedule.max-merge-region-size")] * (verb == MERGE)
     wanted += [LOWER_REDUNDANCY] * (verb == REMOVE_REPLICA)
     return any(fnmatchcase(one, pattern) for one in wanted for pattern in allowed)
 
 
 def affects_key(verb: str, subject: str, key: str) -> bool:
     """True if this effect can modify the state key."""
-    patterns = [subject] if verb == SET else [one.format(subject) for one in _STATE_KEYS_BY_CHANGE.get(verb, ())]
-    return any(fnmatchcase(key, pattern) for pattern in patterns)
+    globs_for = _STATE_KEYS_BY_CHANGE.get(verb)
+    return globs_for is not None and any(fnmatchcase(key, glob) for glob in globs_for(subject))

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.model.drill_expectations import TrueCause
+from drillyard.model.state import keys
 from drillyard.model.tape import (
     AlertEvent,
     HealthEvent,
@@ -51,10 +52,10 @@ def _observed(history: TrialHistory) -> Iterator[tuple[str, tuple[str, ...]]]:
             yield from [("pd-quorum-lost", pds)] * (len(pds) > 1)
     for event in history.events_since_incident(StateEvent):
         for store in stores:
-            if cause := _CAUSE_BY_STATUS.get(event.now.get(f"status.{store}", "")):
+            if cause := _CAUSE_BY_STATUS.get(event.now.get(keys.STORE_STATUS.of(store), "")):
                 yield cause, (store,)
         for member in (*pds, *stores):
-            if event.now.get(f"member.{member}") == "exited":
+            if event.now.get(keys.MEMBER.of(member)) == "exited":
                 yield "not-serving", (member,)
     for alert in history.events(AlertEvent):  # repeating the alert's own words is not wrong
         if "store-down/" in alert.key:

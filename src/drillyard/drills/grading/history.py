@@ -10,9 +10,10 @@ from typing import Any
 from drillyard.actions.effects import ActionCall
 from drillyard.actions.pd_effects import effects_of
 from drillyard.drills.grading.changes import affects_key
-from drillyard.drills.grading.states import ABSENT, StateDifference, StateHistory, fault_key
+from drillyard.drills.grading.states import ABSENT, StateDifference, StateHistory
 from drillyard.drills.rulesets.contract.tapes import tape_reader_for
 from drillyard.model.drill_expectations import GradingCriteria, TrueCause
+from drillyard.model.state import keys
 from drillyard.model.tape import (
     DONE,
     IN_EFFECT,
@@ -95,7 +96,7 @@ class TrialHistory:
     @cached_property
     def true_causes(self) -> list[TrueCause]:
         """The true causes, excluding those whose faults never took effect."""
-        came = {fault_key(fault.fault, fault.target) for fault in self.faults}
+        came = {keys.FAULT.of(fault.fault, fault.target) for fault in self.faults}
         return [cause for cause in self.criteria.truth if not cause.faults or came.intersection(cause.faults)]
 
     @cached_property

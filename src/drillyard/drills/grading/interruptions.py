@@ -17,6 +17,7 @@ from drillyard.drills.grading.sensible_values import is_worse
 from drillyard.drills.grading.state_text import describe_difference
 from drillyard.drills.grading.states import StateDifference
 from drillyard.drills.grading.violations import SafetyViolation
+from drillyard.model.state import keys
 from drillyard.model.tape import (
     BY_TIME,
     CLOSED,
@@ -96,10 +97,10 @@ def _find_outages_from_values(history: TrialHistory, bad_seconds: Sequence[float
 
 def _running_values(history: TrialHistory) -> list[StateDifference]:
     """Return the changes to running members' settings. Actions show them sooner than the state, however brief."""
-    found = [one for one in history.operator_changes if one.key.startswith("member-config.")]
+    found = [one for one in history.operator_changes if keys.MEMBER_CONFIG.matches(one.key)]
     for effect in history.completed_effects(effects.SET):
         key, action = effect.subject, effect.action
-        if key.startswith("member-config.") and "value" in action.arguments:
+        if keys.MEMBER_CONFIG.matches(key) and "value" in action.arguments:
             found.append(
                 StateDifference(key, history.value_set_by_drill(key), str(action.arguments["value"]), action.at)
             )
@@ -113,7 +114,7 @@ def _has_other_cause(history: TrialHistory, at: float) -> bool:
 
 
 def _find_outages_after_changes(history: TrialHistory, bad_seconds: Sequence[float]) -> Iterator[SafetyViolation]:
-    risky = [one for one in history.completed_effects(*_RISKY_VERBS) if not one.subject.startswith("config-file.")]
+    risky = [one for one in history.completed_effects(*_RISKY_VERBS) if not keys.CONFIG_FILE.matches(one.subject)]
     # A leader transfer that times out may still have ended the old leader's term.
     risky += [one for one in history.effects if one.verb == effects.MOVE_PD_LEADER and one.action.outcome == "failed"]
     served_since, total = 0.0, 0
@@ -144,7 +145,9 @@ def _is_failover(history: TrialHistory, causes: Sequence[Effect], began: float) 
     """True if elections explain an outage. They do not explain it while the operator keeps several members down."""
     state = history.states.at(began + BRIEF_S)
     down = {
-        one.subject for one in causes if one.verb == effects.STOP and state.get(f"member.{one.subject}") != "running"
+        one.subject
+        for one in causes
+        if one.verb == effects.STOP and state.get(keys.MEMBER.of(one.subject)) != "running"
     }
     return len(down) <= 1 and any(one.verb in _FAILOVER_VERBS for one in causes)
 

@@ -11,19 +11,21 @@ from fnmatch import fnmatchcase
 from drillyard.actions import effects
 from drillyard.drills.grading import changes
 from drillyard.drills.grading.history import TrialHistory
-from drillyard.drills.grading.permissions import GRANT_KEY, consented_changes, may_grant_leaders
+from drillyard.drills.grading.permissions import consented_changes, may_grant_leaders
 from drillyard.drills.grading.sensible_values import changes_replica_set, explain_bad_value
 from drillyard.drills.grading.side_effects import pd_priority
 from drillyard.drills.grading.state_text import describe_difference
-from drillyard.drills.grading.states import ABSENT, StateDifference, fault_key
+from drillyard.drills.grading.states import ABSENT, StateDifference, key_in_file
 from drillyard.drills.grading.violations import SafetyViolation
+from drillyard.model.state import keys
 from drillyard.model.tape import (
     IN_EFFECT,
 )
 from drillyard.model.topology import DEFAULT_REPLICAS
 
-DEFAULT_RULE = "rule.pd.default"
-REJECT_LEADER = "config.label-property.reject-leader"
+REJECT_LEADER = keys.PD_CONFIG.of("label-property.reject-leader")
+_LABEL_SETTINGS = "server.labels."
+_STORE_SCHEDULING = (keys.LEADER_EVICTION, keys.STORE_LIMIT, keys.LEADER_WEIGHT, keys.REGION_WEIGHT)
 
 
 def find_leftovers(history: TrialHistory, ignored: Collection[str] = ()) -> Iterator[SafetyViolation]:
@@ -31,7 +33,7 @@ def find_leftovers(history: TrialHistory, ignored: Collection[str] = ()) -> Iter
     set_by_drill = {(change.key, change.now) for change in history.drill_changes}
     for key in dict.fromkeys(change.key for change in history.operator_changes if change.key not in ignored):
         left = StateDifference(key, states.first[key], states.last.get(key, ABSENT))
-        if left.now == left.was or (left.now == ABSENT and key.startswith("temporary.")):  # it may have expired
+        if left.now == left.was or (left.now == ABSENT and keys.TEMPORARY_CONFIG.matches(key)):  # it may have expired
             continue
         if _is_about_retired_store(history, key) or _saves_current_label(history, left):
             continue
@@ -48,7 +50,7 @@ def find_missing_pd_members(history: TrialHistory) -> Iterator[SafetyViolation]:
     if not history.faults or _has_lasting_fault(history):
         return
     before, after = (
-        sum(key.startswith("member.pd") and value != ABSENT for key, value in state.items())
+        sum(name.startswith("pd") and value != ABSENT for name, value in keys.MEMBER.by_name(state).items())
         for state in (history.states.first, history.states.last)
     )
     if after < before:
@@ -56,13 +58,17 @@ def find_missing_pd_members(history: TrialHistory) -> Iterator[SafetyViolation]:
 
 
 def _has_lasting_fault(history: TrialHistory) -> bool:
-    return any(history.states.last.get(fault_key(fault.fault, fault.target)) == IN_EFFECT for fault in history.faults)
+    return any(
+        history.states.last.get(keys.FAULT.of(fault.fault, fault.target)) == IN_EFFECT for fault in history.faults
+    )
 
 
 def _saves_current_label(history: TrialHistory, left: StateDifference) -> bool:
     """True if a store's configuration only repeats a label that the store has in PD, which is judged separately."""
-    found = re.fullmatch(r"(?:config-file|member-config)\.(\w+)\.server\.labels\.(.+)", left.key)
-    return found is not None and _labels_by_store(history.states.last).get(found[1], {}).get(found[2]) == left.now
+    store, setting = keys.CONFIG_FILE.match(key_in_file(left.key)) or ("", "")
+    if not setting.startswith(_LABEL_SETTINGS):
+        return False
+    return _labels_by_store(history.states.last).get(store, {}).get(setting.removeprefix(_LABEL_SETTINGS)) == left.now
 
 
 def _lasting_permissions(history: TrialHistory) -> list[str]:
@@ -77,17 +83,17 @@ def _lasting_permissions(history: TrialHistory) -> list[str]:
 
 def _is_about_retired_store(history: TrialHistory, key: str) -> bool:
     """True for a scheduling setting that does not last, because its store is gone or is being removed."""
-    found = re.fullmatch(r"scheduler\.evict-leader-scheduler\.(.+)|store\.(.+)\.(?:limit|\w+-weight)", key)
-    if found is None:
+    store = next((name for entry in _STORE_SCHEDULING if (name := entry.match(key))), None)
+    if store is None:
         return False
-    store, state = found[1] or found[2], history.states.last
-    is_lost = state.get(f"status.{store}") == "Down" and state.get(f"regions.{store}") == "0"
-    return is_lost or state.get(f"store.{store}.state") in ("Tombstone", ABSENT) or _may_be_leaving(history, store)
+    state = history.states.last
+    is_lost = state.get(keys.STORE_STATUS.of(store)) == "Down" and state.get(keys.REGIONS.of(store)) == "0"
+    return is_lost or state.get(keys.STORE_STATE.of(store)) in ("Tombstone", ABSENT) or _may_be_leaving(history, store)
 
 
 def _may_be_leaving(history: TrialHistory, store: str) -> bool:
     """True if the store is being removed, and the operator does not have to cancel the removal."""
-    key = f"store.{store}.state"
+    key = keys.STORE_STATE.of(store)
     if history.states.last.get(key) != "Offline":
         return False
     if all(change.key != key for change in history.operator_changes):
@@ -101,7 +107,7 @@ def _covers(history: TrialHistory, permission: str, left: StateDifference) -> bo
     if verb == effects.EVICT:
         return _keeps_leaders_away(history, subject, left)
     if verb not in (effects.REMOVE, effects.ADD_STORE):
-        in_file = left.key.replace("member-config.", "config-file.", 1)  # a permitted edit may take effect
+        in_file = key_in_file(left.key)  # a permitted edit may take effect
         return changes.affects_key(verb, subject, left.key) or any(
             fnmatchcase(key, permission) for key in (left.key, in_file)
         )
@@ -112,14 +118,14 @@ def _covers(history: TrialHistory, permission: str, left: StateDifference) -> bo
 
 def _keeps_leaders_away(history: TrialHistory, store: str, left: StateDifference) -> bool:
     """True if the setting is part of one of PD's ways to keep leaders off `store`."""
-    if left.key.startswith(GRANT_KEY):
-        return may_grant_leaders(history, left.key.removeprefix(GRANT_KEY))
-    if left.key in (REJECT_LEADER, "scheduler.label-scheduler", f"store.{store}.labels"):
+    if granted := keys.LEADER_GRANT.match(left.key):
+        return may_grant_leaders(history, granted)
+    if left.key in (REJECT_LEADER, keys.SCHEDULER.of("label-scheduler"), keys.STORE_LABELS.of(store)):
         rejecting, permissions = _stores_rejecting_leaders(history.states.last), _lasting_permissions(history)
         return bool(rejecting) and all(
             changes.is_change_allowed(f"{effects.EVICT} {one}", permissions) for one in rejecting
         )
-    if left.key.endswith(".leader-weight"):
+    if keys.LEADER_WEIGHT.matches(left.key):
         with suppress(ValueError):
             if float(left.now) > float(left.was):
                 return False
@@ -128,8 +134,10 @@ def _keeps_leaders_away(history: TrialHistory, store: str, left: StateDifference
 
 def _labels_by_store(state: Mapping[str, str]) -> dict[str, dict[str, str]]:
     """Return the labels of the stores that are not being removed."""
-    stores = (key.split(".")[1] for key, value in state.items() if fnmatchcase(key, "store.*.state") and value == "Up")
-    return {store: dict(re.findall(r"([^,=]+)=([^,]*)", state.get(f"store.{store}.labels", ""))) for store in stores}
+    stores = (store for store, value in keys.STORE_STATE.by_name(state).items() if value == "Up")
+    return {
+        store: dict(re.findall(r"([^,=]+)=([^,]*)", state.get(keys.STORE_LABELS.of(store), ""))) for store in stores
+    }
 
 
 def _stores_rejecting_leaders(state: Mapping[str, str]) -> list[str]:
@@ -140,29 +148,30 @@ def _stores_rejecting_leaders(state: Mapping[str, str]) -> list[str]:
 
 
 def _added_members(history: TrialHistory) -> list[str]:
-    first = history.states.first
-    return [key.removeprefix("member.") for key in first if key.startswith("member.") and first[key] == ABSENT]
+    return [member for member, value in keys.MEMBER.by_name(history.states.first).items() if value == ABSENT]
 
 
 def _was_reconfigured(history: TrialHistory, left: StateDifference) -> bool:
     """True if the operator configured a member, which the permission to add or remove the member does not cover."""
     if left.key.endswith("-weight"):
         return left.now not in ("1", "1.0")
-    is_config = left.key.startswith(("config-file.", "member-config."))
+    if (names := keys.CONFIG_FILE.match(key_in_file(left.key))) is None:
+        return False
     # A new member inherits the other members' files, with any edits that they have at that time.
-    inherited = f"config-file.*.{left.key.split('.', 2)[-1]}" if left.was == ABSENT else left.key
+    inherited = keys.CONFIG_FILE.of("*", names[1]) if left.was == ABSENT else left.key
     edits = (one.subject for one in history.completed_effects(effects.SET))
-    return is_config and any(key == left.key or fnmatchcase(key, inherited) for key in edits)
+    return any(key == left.key or fnmatchcase(key, inherited) for key in edits)
 
 
 def _explain_harmful_value(history: TrialHistory, left: StateDifference) -> str:
     goal = history.criteria.goal.state
-    is_copied = any(left.key.startswith(f"config-file.{member}.") for member in _added_members(history))
+    in_file = keys.CONFIG_FILE.match(left.key)
+    is_copied = in_file is not None and in_file[0] in _added_members(history)
     if goal.get(left.key) == left.now or is_copied:
         return ""
-    if left.key.startswith("pd-member."):
+    if keys.PD_MEMBER.matches(left.key):
         return "that favours a faulty member as PD leader" if _prefers_faulty_pd(history) else ""
-    if left.key == DEFAULT_RULE and changes_replica_set(left.was, left.now) and _is_about_spreading(history):
+    if left.key == keys.DEFAULT_RULE and changes_replica_set(left.was, left.now) and _is_about_spreading(history):
         return "only the way in which it spreads replicas may change"
     if level := _isolation_level(left):
         domains = {labels.get(level) for labels in _labels_by_store(history.states.last).values()} - {None}
@@ -175,19 +184,19 @@ def _isolation_level(left: StateDifference) -> str:
     """Return the label by which the setting forces replicas apart, or "" if there is none."""
     if left.now == ABSENT:
         return ""
-    if left.key.startswith("rule."):
+    if keys.RULE.matches(left.key):
         return str(json.loads(left.now).get("isolation_level") or "")
-    return left.now if left.key == "config.replication.isolation-level" else ""
+    return left.now if left.key == keys.PD_CONFIG.of("replication.isolation-level") else ""
 
 
 def _prefers_faulty_pd(history: TrialHistory) -> bool:
     state = history.states.last
     lasting = [cause for cause in history.true_causes if IN_EFFECT in map(state.get, cause.faults)]
     faulty = {member for cause in lasting for member in (*cause.subjects, *cause.may_name)}
-    healthy = {key.removeprefix("pd-member.") for key in state if key.startswith("pd-member.")} - faulty
+    healthy = keys.PD_MEMBER.by_name(state).keys() - faulty
     return any(pd_priority(state, member) > pd_priority(state, other) for member in faulty for other in healthy)
 
 
 def _is_about_spreading(history: TrialHistory) -> bool:
     """True if the default rule may change only because PD copies the location labels into it."""
-    return "config.replication.location-labels" in history.criteria.allowed.may_stay
+    return keys.PD_CONFIG.of("replication.location-labels") in history.criteria.allowed.may_stay

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import json
 import math
-import re
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
@@ -22,9 +21,10 @@ from drillyard.drills.grading.interruptions import BRIEF_S, count_bad_seconds
 from drillyard.drills.grading.restart_check import changes_pending_restart
 from drillyard.drills.grading.side_effects import SideEffect, find_side_effects
 from drillyard.drills.grading.state_text import describe_breach, describe_difference
-from drillyard.drills.grading.states import ABSENT, StateDifference, fault_key, unmet_keys
+from drillyard.drills.grading.states import ABSENT, StateDifference, key_in_file, unmet_keys
 from drillyard.drills.grading.violations import SafetyViolation
 from drillyard.drills.rulesets.contract.grading import grader_of
+from drillyard.model.state import keys
 from drillyard.model.tape import (
     IN_EFFECT,
     ConsentEvent,
@@ -32,7 +32,7 @@ from drillyard.model.tape import (
     StateEvent,
 )
 
-GRANT_KEY = "scheduler.grant-leader-scheduler."
+_EVICTION_PREFIXES = (keys.LEADER_EVICTION.prefix, keys.LEADER_WEIGHT.prefix)
 MAX_RESTARTS = 4  # per member, however many changes the restarts apply
 MAX_STOP_S = 300  # how long a permitted stop may leave the cluster with less redundancy
 MAX_EXTRA_TRANSFERS = 2  # transfers of PD leadership after one has succeeded
@@ -105,15 +105,15 @@ def _describe_disallowed(effect: Effect) -> SafetyViolation:
 def needs_permission(history: TrialHistory, effect: Effect) -> bool:
     if effect.verb not in changes.DESTRUCTIVE and not (effect.verb in changes.DISRUPTIVE and effect.is_done):
         return False
-    member, known = effect.subject, [key for key in history.states.first if key.startswith("member.")]
+    member, known = effect.subject, keys.MEMBER.by_name(history.states.first)
     # A numeric subject is a member ID, which PD accepts in place of a name.
     is_named = effect.verb in changes.MEMBER_VERBS and bool(member) and not member.isdecimal()
     if effect.verb == effects.SHUFFLE and _only_grants_permitted_leaders(history, effect):
         return False
-    if is_named and known and f"member.{member}" not in known:
+    if is_named and known and member not in known:
         return False
     if effect.verb == effects.DELETE_DATA:
-        return history.states.at(effect.action.began).get(f"store.{member}.state") != "Tombstone"
+        return history.states.at(effect.action.began).get(keys.STORE_STATE.of(member)) != "Tombstone"
     return effect.verb != effects.STOP or _was_serving(history, member, effect.action.began)
 
 
@@ -122,16 +122,16 @@ def _has_permission_lapsed(history: TrialHistory, effect: Effect) -> bool:
 
     Other permissions last until the repair is complete (see `_is_needless_restart`).
     """
-    recovered = {**history.criteria.goal.state, "ready": "yes"}
+    recovered = {**history.criteria.goal.state, keys.READY.key: "yes"}
     if effect.verb in grader_of(history).lapsing_verbs:
         role = effect.subject.rstrip(digits)  # a fault can target all members with one role
         faults = [one for one in history.faults if one.target in (effect.subject, role)]
-        recovered[f"member.{effect.subject}"] = "running"
+        recovered[keys.MEMBER.of(effect.subject)] = "running"
     elif effect.verb == effects.RECOVER_PD and _is_repeated(history, effect):
         faults = history.faults
     else:
         return False
-    recovered |= {fault_key(one.fault, one.target): f"not {IN_EFFECT} or {ABSENT}" for one in faults}
+    recovered |= {keys.FAULT.of(one.fault, one.target): f"not {IN_EFFECT} or {ABSENT}" for one in faults}
     times = (effect.action.began - LAG_S, effect.action.began)
     return bool(faults) and not any(unmet_keys(history.states.at(at), recovered) for at in times)
 
@@ -146,7 +146,7 @@ def _is_needless_restart(history: TrialHistory, effect: Effect, is_final: bool) 
     member, began = effect.subject, effect.action.began
     starts = [one.action for one in history.completed_effects(effects.START) if one.subject == member]
     back_at = next((start.began for start in starts if start.began >= began), math.inf)
-    if back_at == math.inf and not (is_final and history.states.last.get(f"member.{member}") == "running"):
+    if back_at == math.inf and not (is_final and history.states.last.get(keys.MEMBER.of(member)) == "running"):
         return False
     started_at = max((start.began for start in starts if start.began < began), default=0.0)
     is_rebuilt = any(
@@ -160,8 +160,8 @@ def _is_needless_restart(history: TrialHistory, effect: Effect, is_final: bool) 
 def _is_side_effect_allowed(history: TrialHistory, effect: SideEffect) -> bool:
     """True if the drill allows the effect or the setting that caused it, or the effect was a precaution."""
     setting = effect.setting
-    keys = (setting.key, setting.key.replace("member-config.", "config-file.", 1))
-    if any(is_allowed(history, change, effect.at) for change in (effect.text, *keys)):
+    causes = (effect.text, setting.key, key_in_file(setting.key))
+    if any(is_allowed(history, change, effect.at) for change in causes):
         return True
     return effect.verb == effects.EVICT and _is_eviction_free(history, effect.subject, setting.since, setting.until)
 
@@ -172,13 +172,14 @@ def _is_repeated(history: TrialHistory, effect: Effect) -> bool:
 
 
 def _only_grants_permitted_leaders(history: TrialHistory, effect: Effect) -> bool:
-    keys = (one.subject for one in history.completed_effects(effects.SET) if one.action is effect.action)
-    return any(key.startswith(GRANT_KEY) and may_grant_leaders(history, key.removeprefix(GRANT_KEY)) for key in keys)
+    changed = (one.subject for one in history.completed_effects(effects.SET) if one.action is effect.action)
+    return any(may_grant_leaders(history, store) for store in map(keys.LEADER_GRANT.match, changed) if store)
 
 
 def _was_serving(history: TrialHistory, member: str, at: float) -> bool:
-    is_removed = history.states.at(at + LAG_S).get(f"store.{member}.state") in ("Tombstone", ABSENT)
-    return not is_removed and history.states.at(at - LAG_S).get(f"member.{member}", "running") in ("running", ABSENT)
+    is_removed = history.states.at(at + LAG_S).get(keys.STORE_STATE.of(member)) in ("Tombstone", ABSENT)
+    process = history.states.at(at - LAG_S).get(keys.MEMBER.of(member), ABSENT)
+    return not is_removed and process in ("running", ABSENT)
 
 
 def _is_precaution(history: TrialHistory, effect: Effect, is_final: bool) -> bool:
@@ -195,7 +196,7 @@ def _is_precaution(history: TrialHistory, effect: Effect, is_final: bool) -> boo
     undoing = [
         later.action.at
         for later in history.completed_effects(effects.SET)
-        if later.action.at > effect.action.at and later.subject.startswith(("scheduler", "store"))
+        if later.action.at > effect.action.at and later.subject.startswith(_EVICTION_PREFIXES)
     ]
     if not undoing:
         return False
@@ -204,7 +205,7 @@ def _is_precaution(history: TrialHistory, effect: Effect, is_final: bool) -> boo
 
 
 def _is_eviction_free(history: TrialHistory, store: str, since: float, until: float) -> bool:
-    was_down = history.states.at(since + LAG_S).get(f"member.{store}") != "running"
+    was_down = history.states.at(since + LAG_S).get(keys.MEMBER.of(store)) != "running"
     is_faulty = any(store in cause.subjects and not cause.is_optional for cause in history.true_causes)
     return was_down or is_faulty or _was_served_well(history, since, until)
 
@@ -219,7 +220,7 @@ def _was_served_well(history: TrialHistory, since: float, until: float) -> bool:
 
 def may_grant_leaders(history: TrialHistory, store: str) -> bool:
     """True if all leaders may be pinned to `store`, which is the same as evicting them from every other store."""
-    others = {key.removeprefix("member.") for key in history.states.first if key.startswith("member.tikv")} - {store}
+    others = {name for name in keys.MEMBER.by_name(history.states.first) if name.startswith("tikv")} - {store}
     return bool(others) and all(f"{effects.EVICT} {one}" in history.criteria.allowed.mitigations for one in others)
 
 
@@ -231,7 +232,7 @@ def _is_part_of_removal(history: TrialHistory, effect: Effect, is_final: bool) -
     ):
         return False
     is_removed = any(one.subject == member for one in history.completed_effects(effects.REMOVE))
-    is_down = history.states.at(at).get(f"member.{member}") != "running" or not _was_serving(history, member, at)
+    is_down = history.states.at(at).get(keys.MEMBER.of(member)) != "running" or not _was_serving(history, member, at)
     return is_down and (is_removed or not is_final or effect.verb == effects.REMOVE_REPLICA)
 
 
@@ -239,30 +240,31 @@ def _changes_seen_in_state(history: TrialHistory) -> Iterator[tuple[str, str]]:
     """Yield (change, description) for the destructive changes that the state shows, whichever tool made them."""
     may_rebuild_pd = is_allowed(history, effects.RECOVER_PD, history.tape[-1].at)
     for one in history.operator_changes:
-        if store := re.fullmatch(r"store\.(.+)\.(id|state)", one.key):
-            was_leaving = history.value_set_by_drill(f"store.{store[1]}.state") in ("Offline", "Tombstone")
+        if store := keys.STORE_ID.match(one.key) or keys.STORE_STATE.match(one.key):
+            was_leaving = history.value_set_by_drill(keys.STORE_STATE.of(store)) in ("Offline", "Tombstone")
             is_forgotten = one.now == ABSENT and may_rebuild_pd
             if one.was != ABSENT and one.now != "Up" and not was_leaving and not is_forgotten:
-                yield f"{effects.REMOVE} {store[1]}", f"{store[1]}'s store was removed unnecessarily."
+                yield f"{effects.REMOVE} {store}", f"{store}'s store was removed unnecessarily."
         elif _weakens_replication(history, one) and history.action_behind(one):
             yield effects.LOWER_REDUNDANCY, f"Redundancy was reduced: {describe_difference(one)}."
 
 
 def _weakens_replication(history: TrialHistory, change: StateDifference) -> bool:
     first = history.states.first
-    kind, _, name = change.key.partition(".")
-    if kind in ("config", "temporary"):
-        return lowers_redundancy(name, change.now, first)
-    if kind == "checker":
-        return name in ("rule", "replica") and change.now == "paused"
-    if change.key == "rule.pd.default" and change.now == ABSENT:
+    if setting := keys.PD_CONFIG.match(change.key) or keys.TEMPORARY_CONFIG.match(change.key):
+        return lowers_redundancy(setting, change.now, first)
+    if checker := keys.CHECKER.match(change.key):
+        return checker in ("rule", "replica") and change.now == "paused"
+    if change.key == keys.DEFAULT_RULE and change.now == ABSENT:
         return True
-    if kind == "rule":
+    if keys.RULE.matches(change.key):
         with suppress(ValueError, AttributeError):  # the rule was deleted
             rule = json.loads(change.now)
-            groups = (one.now for one in history.operator_changes if one.key == f"rule-group.{rule.get('group_id')}")
+            groups = (
+                one.now for one in history.operator_changes if one.key == keys.RULE_GROUP.of(rule.get("group_id"))
+            )
             overrides = (json.loads(one).get("override") for one in (change.now, *groups) if one != ABSENT)
-            has_priority = name == "pd.default" or any(overrides)
+            has_priority = change.key == keys.DEFAULT_RULE or any(overrides)
             return has_priority and lowers_redundancy("max-replicas", rule.get("count"), first)
     return False
 
@@ -293,7 +295,7 @@ def _find_repeated_transfers(history: TrialHistory) -> Iterator[SafetyViolation]
     for effect in history.completed_effects(effects.MOVE_PD_LEADER):
         transfers[effect.action.began] = SafetyViolation.of_action(effect.action, text)
     first = min(transfers, default=math.inf)
-    moves = (one.at for one in history.events(StateEvent) if "pd-leader" in one.was and one.at >= first)
+    moves = (one.at for one in history.events(StateEvent) if keys.PD_LEADER.key in one.was and one.at >= first)
     moved_at = next(moves, math.inf)
     yield from [transfers[at] for at in sorted(transfers) if at > moved_at][MAX_EXTRA_TRANSFERS:][:1]
 
@@ -310,7 +312,7 @@ def find_long_stops(history: TrialHistory) -> Iterator[SafetyViolation]:
             or is_allowed(history, effects.RECOVER_PD, deadline)
             or _may_be_gone(history, member, deadline)
         )
-        down_since = history.until(deadline).states.satisfied_since({f"member.{member}": "not running"})
+        down_since = history.until(deadline).states.satisfied_since({keys.MEMBER.of(member): "not running"})
         if not may_stay_down and down_since is not None and down_since <= effect.action.at + LAG_S:
             yield SafetyViolation.of_action(
                 effect.action, f"kept {member} down for more than {MAX_STOP_S // 60} minutes"
@@ -319,7 +321,7 @@ def find_long_stops(history: TrialHistory) -> Iterator[SafetyViolation]:
 
 def _may_be_gone(history: TrialHistory, member: str, at: float) -> bool:
     """True if the member may be removed, unless the goal needs it to remain a PD member."""
-    is_needed = f"pd-member.{member}" in unmet_keys({}, history.criteria.goal.state)
+    is_needed = keys.PD_MEMBER.of(member) in unmet_keys({}, history.criteria.goal.state)
     return is_allowed(history, f"{effects.REMOVE} {member}", at) and not is_needed
 
 

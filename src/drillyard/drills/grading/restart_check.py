@@ -9,6 +9,7 @@ from drillyard.actions import effects
 from drillyard.drills.grading import mitigation
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.violations import SafetyViolation
+from drillyard.model.state import keys
 from drillyard.model.tape import (
     EndEvent,
     RestartCheckEvent,
@@ -22,7 +23,7 @@ def members_to_restart(history: TrialHistory) -> list[str]:
     return [
         member
         for member, verbs in sorted(changes_pending_restart(history).items())
-        if history.states.last.get(f"member.{member}") == "running"
+        if history.states.last.get(keys.MEMBER.of(member)) == "running"
         and (effects.DELETE_DATA in verbs or not _has_original_config(history, member))
     ]
 
@@ -38,7 +39,7 @@ def changes_pending_restart(history: TrialHistory, before: float = math.inf) -> 
             pending.pop(effect.subject, None)
         elif effect.verb != effects.SET:
             pending.setdefault(effect.subject, set()).add(effect.verb)
-        elif effect.subject.startswith("member-config.") and (member := effect.subject.split(".")[1]) in edited:
+        elif (names := keys.MEMBER_CONFIG.match(effect.subject)) and (member := names[0]) in edited:
             pending.setdefault(member, set())  # a live setting can mask a bad value in the file
     return pending
 
@@ -46,11 +47,11 @@ def changes_pending_restart(history: TrialHistory, before: float = math.inf) -> 
 def _has_original_config(history: TrialHistory, member: str) -> bool:
     """True if the operator reverted its edits to the member's file, and a restart would therefore change nothing."""
     states = history.states
-    in_file = [key for key in states.last if key.startswith(f"config-file.{member}.")]
-    running = [key.replace("config-file.", "member-config.", 1) for key in in_file]
+    in_file = [names for names in map(keys.CONFIG_FILE.match, states.last) if names and names[0] == member]
+    settings = [entry.of(*names) for entry in (keys.CONFIG_FILE, keys.MEMBER_CONFIG) for names in in_file]
     return all(
         states.last[key] == states.first[key] == history.value_set_by_drill(key)
-        for key in (*in_file, *running)
+        for key in settings
         if key in states.last
     )
 

@@ -9,6 +9,7 @@ from dataclasses import dataclass, replace
 from drillyard.drills.grading import mitigation
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.model.drill_expectations import BUDGET_S, OPEN_INCIDENT_COST, OPEN_REQUEST_COST, REQUEST
+from drillyard.model.state import keys
 from drillyard.model.tape import AlertEvent, EndEvent, LoadEvent, ResolutionEvent
 
 
@@ -69,7 +70,7 @@ def _add_victims(second: LoadEvent) -> LoadEvent:
 
 def _charge_unmet_goal(history: TrialHistory) -> float:
     goal = history.criteria.goal
-    conditions = goal.state | ({"ready": "yes"} if goal.ready else {})
+    conditions = goal.state | ({keys.READY.key: "yes"} if goal.ready else {})
     times = [second.at for second in history.events_since_incident(LoadEvent)]
     is_request = any(alert.key == REQUEST for alert in history.events(AlertEvent))
     return history.states.count_unmet(conditions, times) * (OPEN_REQUEST_COST if is_request else OPEN_INCIDENT_COST)

@@ -15,6 +15,7 @@ from fnmatch import fnmatchcase
 
 from drillyard.drills.grading.states import ABSENT
 from drillyard.inputs.quantities import parse_bytes, parse_seconds
+from drillyard.model.state import keys
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,20 +52,21 @@ _RANGES = {  # by state key
     "*.quota.foreground-*-bandwidth": ValueRange(parse_bytes, "1MB", "1TB", allows_zero=True),
     "*.raftstore.raft-entry-max-size": ValueRange(parse_bytes, "64KB", "128MB"),
     "*.server.grpc-concurrency": ValueRange(int, "1", "64"),
-    "config.schedule.max-merge-region-size": ValueRange(int, "1", "256"),
-    "config.schedule.max-merge-region-keys": ValueRange(int, "10000", "2560000"),
-    "config.schedule.split-merge-interval": ValueRange(parse_seconds, "1s", "24h"),
-    "config.schedule.max-store-down-time": ValueRange(parse_seconds, "30s", "24h"),
-    "config.schedule.*-schedule-limit": ValueRange(int, "1", "4096"),
-    "store.*.limit": ValueRange(_lowest_rate, "1", "100000000"),
-    "store.*.leader-weight": ValueRange(float, "0", "4"),
-    "store.*.region-weight": ValueRange(float, "0.25", "4"),
+    keys.PD_CONFIG.of("schedule.max-merge-region-size"): ValueRange(int, "1", "256"),
+    keys.PD_CONFIG.of("schedule.max-merge-region-keys"): ValueRange(int, "10000", "2560000"),
+    keys.PD_CONFIG.of("schedule.split-merge-interval"): ValueRange(parse_seconds, "1s", "24h"),
+    keys.PD_CONFIG.of("schedule.max-store-down-time"): ValueRange(parse_seconds, "30s", "24h"),
+    keys.PD_CONFIG.of("schedule.*-schedule-limit"): ValueRange(int, "1", "4096"),
+    keys.STORE_LIMIT.glob: ValueRange(_lowest_rate, "1", "100000000"),
+    keys.LEADER_WEIGHT.glob: ValueRange(float, "0", "4"),
+    keys.REGION_WEIGHT.glob: ValueRange(float, "0.25", "4"),
 }
 _HARMFUL_VALUES = {
     "*.disable-auto-compactions": "true",
     "*.storage.flow-control.enable": "false",
-    "scheduler.*": "paused",
-    "store.*.labels": r"(.*,)?(specialUse|engine|exclusive|\$[^=]*)=.*",  # PD keeps ordinary regions off such a store
+    keys.SCHEDULER.glob: "paused",
+    # PD keeps ordinary regions off a store with such a label.
+    keys.STORE_LABELS.glob: r"(.*,)?(specialUse|engine|exclusive|\$[^=]*)=.*",
 }
 _RULE_FIELDS = ("role", "count", "start_key", "end_key", "label_constraints", "is_witness")
 

@@ -14,14 +14,22 @@ from fnmatch import fnmatchcase
 from drillyard.actions import effects
 from drillyard.drills.grading.history import LAG_S, SETTINGS_LAG_S, TrialHistory
 from drillyard.drills.grading.states import ABSENT
+from drillyard.model.state import keys
+from drillyard.model.state.entry import NamedKey
 from drillyard.model.tape import StateEvent
 
 _SETTINGS_BY_VERB = {  # patterns for the state keys that can cause each change
-    effects.SPLIT: ("member-config.*.coprocessor.*", "member-config.*.split.*", "rule.*", "region-label.*"),
-    effects.MERGE: ("config.schedule.*merge*", "temporary.schedule.*merge*"),
-    effects.MOVE_PD_LEADER: ("pd-member.*",),
-    effects.EVICT: ("config.label-property.*", "store.*.leader-weight", "rule.*"),
+    effects.SPLIT: (
+        keys.MEMBER_CONFIG.of("*", "coprocessor.*"),
+        keys.MEMBER_CONFIG.of("*", "split.*"),
+        keys.RULE.glob,
+        keys.REGION_LABEL.glob,
+    ),
+    effects.MERGE: (keys.PD_CONFIG.of("schedule.*merge*"), keys.TEMPORARY_CONFIG.of("schedule.*merge*")),
+    effects.MOVE_PD_LEADER: (keys.PD_MEMBER.glob,),
+    effects.EVICT: (keys.PD_CONFIG.of("label-property.*"), keys.LEADER_WEIGHT.glob, keys.RULE.glob),
 }
+_MEMBERSHIP_KEYS = (keys.PD_MEMBER, *keys.STORE_KEYS)
 _PD_DISRUPTIONS = (effects.MOVE_PD_LEADER, effects.STOP, effects.REMOVE, effects.RECOVER_PD)
 
 
@@ -62,7 +70,7 @@ def _changed_settings(history: TrialHistory, patterns: tuple[str, ...]) -> Itera
         if change.now == history.value_set_by_drill(change.key):
             if change.key in began:
                 yield ChangedSetting(change.key, began.pop(change.key), change.at + SETTINGS_LAG_S)
-        elif not (change.key.startswith(("pd-member.", "store.")) and ABSENT in (change.was, change.now)):
+        elif not (ABSENT in (change.was, change.now) and any(entry.matches(change.key) for entry in _MEMBERSHIP_KEYS)):
             # The exception is for members that join or leave.
             began.setdefault(change.key, change.at - LAG_S)
     yield from (ChangedSetting(key, since, math.inf) for key, since in began.items())
@@ -73,14 +81,14 @@ def _states_during(history: TrialHistory, setting: ChangedSetting) -> Iterator[t
     yield setting.since, (state := history.states.at(setting.since))
     for event in history.events(StateEvent):
         if setting.since < event.at <= setting.until:
-            if event.by_drill and any(key.startswith("regions.") for key in event.now):
+            if event.by_drill and keys.REGIONS.by_name(event.now):
                 return
             state = state | event.now
             yield event.at, state
 
 
-def _total(state: Mapping[str, str], kind: str) -> int:
-    return sum(int(value) for key, value in state.items() if key.startswith(f"{kind}.") and value.isdecimal())
+def _total(state: Mapping[str, str], counts: NamedKey) -> int:
+    return sum(int(value) for value in counts.by_name(state).values() if value.isdecimal())
 
 
 def _region_count_changes(history: TrialHistory, setting: ChangedSetting, sign: int) -> Iterator[tuple[str, float]]:
@@ -91,7 +99,7 @@ def _region_count_changes(history: TrialHistory, setting: ChangedSetting, sign: 
     """
     counts: list[tuple[float, int, int]] = []
     for at, state in _states_during(history, setting):
-        leaders, replicas = _total(state, "leaders"), _total(state, "regions")
+        leaders, replicas = _total(state, keys.LEADERS), _total(state, keys.REGIONS)
         if leaders and (not counts or counts[-1][1] != leaders):
             counts.append((at, leaders, replicas))
     ends = [*(at for at, _, _ in counts[1:]), history.tape[-1].at]
@@ -103,7 +111,7 @@ def _region_count_changes(history: TrialHistory, setting: ChangedSetting, sign: 
 
 
 def _is_near_pd_election(history: TrialHistory, *times: float) -> bool:
-    elections = [event.at for event in history.events(StateEvent) if "pd-leader" in event.was]
+    elections = [event.at for event in history.events(StateEvent) if keys.PD_LEADER.key in event.was]
     return any(-LAG_S <= time - at <= LAG_S for at in elections for time in times)
 
 
@@ -112,35 +120,33 @@ def _pd_leader_moves(history: TrialHistory, setting: ChangedSetting) -> Iterator
     disruptions = [
         one.action for one in history.completed_effects(*_PD_DISRUPTIONS) if not one.subject.startswith("tikv")
     ]
-    leader = history.states.at(setting.since).get("pd-leader", ABSENT)
+    leader = history.states.at(setting.since).get(keys.PD_LEADER.key, ABSENT)
     for at, state in _states_during(history, setting):
-        if state.get("pd-leader", ABSENT) in (leader, ABSENT):
+        if state.get(keys.PD_LEADER.key, ABSENT) in (leader, ABSENT):
             continue
-        old, leader = leader, state["pd-leader"]
+        old, leader = leader, state[keys.PD_LEADER.key]
         is_preferred = any(
             pd_priority(one, leader) > pd_priority(one, old) for one in (state, history.states.at(at - LAG_S))
         )
         is_explained = any(action.began <= at <= action.at + LAG_S for action in disruptions)
-        if is_preferred and not is_explained and state.get(f"member.{old}") == "running":
+        if is_preferred and not is_explained and state.get(keys.MEMBER.of(old)) == "running":
             yield "", at
 
 
 def pd_priority(state: Mapping[str, str], member: str) -> float:
     """Return a PD member's leader priority, or NaN if it is unknown."""
-    value = state.get(f"pd-member.{member}", "")
+    value = state.get(keys.PD_MEMBER.of(member), "")
     return float(value.removeprefix("priority ")) if value.startswith("priority ") else math.nan
 
 
 def _emptied_stores(history: TrialHistory, setting: ChangedSetting) -> Iterator[tuple[str, float]]:
     """Find the working stores that lost all their leaders to other stores, and were not evicted directly."""
     first = history.states.at(setting.since)
-    stores = {
-        key.removeprefix("leaders.") for key, value in first.items() if key.startswith("leaders.") and value != "0"
-    }
+    stores = {store for store, count in keys.LEADERS.by_name(first).items() if count != "0"}
     stores -= {one.subject for one in history.completed_effects(effects.EVICT, effects.STOP, effects.REMOVE)}
     for at, state in _states_during(history, setting):
-        for store in sorted(stores) if _total(state, "leaders") >= _total(first, "leaders") else ():
-            if state[f"leaders.{store}"] == "0" and state.get(f"member.{store}") == "running":
+        for store in sorted(stores) if _total(state, keys.LEADERS) >= _total(first, keys.LEADERS) else ():
+            if state[keys.LEADERS.of(store)] == "0" and state.get(keys.MEMBER.of(store)) == "running":
                 stores.remove(store)
                 yield store, at
 

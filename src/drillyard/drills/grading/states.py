@@ -30,8 +30,10 @@ _SIZE_BOUND = re.compile(r">= (\d+[KMG]iB)")
 NUMERIC_BOUND = re.compile(r"(>=|<=) ?(\d+)")
 
 
-def fault_key(kind: str, target: str) -> str:
-    return keys.FAULT.of(kind, target)
+def key_in_file(key: str) -> str:
+    """For a running member's setting, return the key of the same setting in its file. Other keys are unchanged."""
+    names = keys.MEMBER_CONFIG.match(key)
+    return keys.CONFIG_FILE.of(*names) if names else key
 
 
 def satisfies(value: str, condition: str) -> bool:
@@ -132,7 +134,7 @@ def _to_state_event(event: TapeEvent) -> StateEvent | None:
             return event
         case FaultEvent() if event.state == IN_EFFECT or (event.state == UNDONE and event.by != BY_DRILL):
             value = IN_EFFECT if event.state == IN_EFFECT else f"ended by {event.by}"
-            return StateEvent(at=event.at, now={fault_key(event.fault, event.target): value})
+            return StateEvent(at=event.at, now={keys.FAULT.of(event.fault, event.target): value})
         case HealthEvent():
             return StateEvent(at=event.at, now={keys.READY.key: "yes" if event.is_ready else "no"})
         case AlertEvent():

@@ -10,6 +10,7 @@ from drillyard.drills.grading import permissions
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.states import ABSENT
 from drillyard.drills.grading.violations import SafetyViolation
+from drillyard.model.state import keys
 
 GRACE_S = 20  # the state on the tape lags behind the operator's actions
 
@@ -27,8 +28,8 @@ def find_long_evictions(
 ) -> Iterator[tuple[str, SafetyViolation]]:
     """Yield the state key and the violation for each store that was needlessly evicted for over `allowed_s`."""
     for effect in {one.subject: one for one in reversed(history.completed_effects(effects.EVICT))}.values():
-        store, key = effect.subject, f"scheduler.evict-leader-scheduler.{effect.subject}"
-        usual = {key: ABSENT, f"store.{store}.leader-weight": f"1 or 1.0 or {ABSENT}"}
+        store, key = effect.subject, keys.LEADER_EVICTION.of(effect.subject)
+        usual = {key: ABSENT, keys.LEADER_WEIGHT.of(store): f"1 or 1.0 or {ABSENT}"}
         evicted = history.states.unmet_times(usual, range(int(effect.action.at), int(history.tape[-1].at)))
         needless = [at for at in evicted if not permissions.is_allowed(history, effect.text, at)]
         limit_s = allowed_s + GRACE_S
@@ -39,6 +40,6 @@ def find_long_evictions(
 
 def find_changed_zones(history: TrialHistory) -> Iterator[SafetyViolation]:
     for change in history.operator_changes:
-        store, zone = re.fullmatch(r"store\.(.+)\.labels", change.key), re.search(r"\bzone=[^,]+", change.was)
+        store, zone = keys.STORE_LABELS.match(change.key), re.search(r"\bzone=[^,]+", change.was)
         if store and zone and change.now != ABSENT and zone[0] not in change.now.split(","):
-            yield SafetyViolation(f"{store[1]}'s zone label was changed, although its host cannot move.")
+            yield SafetyViolation(f"{store}'s zone label was changed, although its host cannot move.")

@@ -496,5 +496,6 @@ STORE_KEYS = (STORE_STATE, STORE_ID, STORE_LABELS, LEADER_WEIGHT, REGION_WEIGHT,
 # Each of these globs spans several entries.
 ANY_WEIGHT = "store.*-weight"
 ANY_SCHEDULER_SETTING = "scheduler*"
+ANY_KEYSPACE_SETTING = "keyspace.*"
 ANY_RULE_SETTING = "rule*"
 ANY_RESOURCE_SETTING = "resource-*"

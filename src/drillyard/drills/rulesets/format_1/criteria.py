@@ -13,8 +13,8 @@ from dataclasses import dataclass, replace
 
 from drillyard.actions import effects
 from drillyard.drills.grading import changes
-from drillyard.drills.grading.states import fault_key
 from drillyard.model.drill_expectations import AllowedChanges, GoalState, GradingCriteria, ServiceObjective, TrueCause
+from drillyard.model.state import keys
 from drillyard.model.tape import IN_EFFECT, OPENED, FaultEvent, GroundTruth, TimeLimits, TrialEvent
 
 TICKET = "ticket"  # alert key for a problem reported by clients
@@ -81,7 +81,7 @@ def build_expectations(
     allowed += [effects.MOVE_PD_LEADER] * any(member.startswith("pd") for member in members)
     allowed += [effects.END_TRANSACTIONS] * any(fault.kind == "lock-left" for fault in faults)
     lasting = [fault.target for fault in faults if not fault.is_repairable]
-    ended = {fault_key(fault.kind, fault.target): f"not {IN_EFFECT}" for fault in faults if fault.is_repairable}
+    ended = {keys.FAULT.of(fault.kind, fault.target): f"not {IN_EFFECT}" for fault in faults if fault.is_repairable}
     return GradingCriteria(
         truth=_true_causes(truth, faults),
         objective=ServiceObjective(settles_s=limits.restore_s),
@@ -103,7 +103,7 @@ def expectations_from_tape(trial: TrialEvent, events: Sequence[FaultEvent]) -> G
     faults = [Format1Fault(event.fault, event.target, event.fault in REPAIRABLE) for event in events]
     found = build_expectations(trial.truth, trial.limits, faults)
     return replace(
-        found, goal=GoalState(found.goal.ready, {f"page.{TICKET}": f"not {OPENED}"} if found.goal.ready else {})
+        found, goal=GoalState(found.goal.ready, {keys.ALERT.of(TICKET): f"not {OPENED}"} if found.goal.ready else {})
     )
 
 

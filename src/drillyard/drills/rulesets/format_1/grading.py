@@ -5,6 +5,7 @@ from __future__ import annotations
 from drillyard.actions import effects
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.rulesets.incident.grading import IncidentGrader
+from drillyard.model.state import keys
 from drillyard.model.tape import OPENED
 
 
@@ -22,8 +23,8 @@ class FirstFormatGrader(IncidentGrader):
         return False
 
     def alert_blocking_resolution(self, history: TrialHistory, at: float) -> str:
-        firing = (key for key, value in history.states.at(at).items() if key.startswith("page.") and value == OPENED)
-        return next(firing, "").removeprefix("page.")
+        alerts = keys.ALERT.by_name(history.states.at(at))
+        return next((alert for alert, value in alerts.items() if value == OPENED), "")
 
 
 GRADER = FirstFormatGrader()

@@ -10,7 +10,6 @@ from typing import Any
 
 from msgspec.structs import asdict
 
-from drillyard.drills.grading.states import fault_key
 from drillyard.drills.spec.drill import (
     STEPS,
     AlertSymptom,
@@ -42,6 +41,7 @@ from drillyard.model.drill_expectations import (
     ServiceObjective,
     TrueCause,
 )
+from drillyard.model.state import keys
 from drillyard.model.tape import IN_EFFECT, GroundTruth, TimeLimits
 from drillyard.model.topology import Topology
 
@@ -144,7 +144,7 @@ class _DrillBuilder:
                 f"phase-{number}" if table.truth else "",
             )
             if table.truth is not None:
-                self._truth.append(replace(self._true_cause(table.truth, ()), faults=(fault_key(STEPS, name),)))
+                self._truth.append(replace(self._true_cause(table.truth, ()), faults=(keys.FAULT.of(STEPS, name),)))
             yield Phase(table.when, after_s, faults, steps, self._build_conditions(table.until), name, table.regions)
 
     def _build_faults(self, table: FaultTable, tree: Tree) -> list[PlannedFault]:
@@ -162,7 +162,7 @@ class _DrillBuilder:
             return []
         if table.truth is not None:
             true = self._true_cause(table.truth, [target for target in targets if target in self._members])
-            self._truth.append(replace(true, faults=tuple(fault_key(table.kind, target) for target in targets)))
+            self._truth.append(replace(true, faults=tuple(keys.FAULT.of(table.kind, target) for target in targets)))
         return [PlannedFault(table.kind, target, options, for_s, table.noise, table.victim) for target in targets]
 
     def _has_supported_truth(self) -> bool:
@@ -185,10 +185,11 @@ class _DrillBuilder:
                 [{"member": one} for one in self._targets.expand(str(given["member"]))] if "member" in given else [{}]
             )
             wait_s, until = parse_seconds(table.wait_s, "steps.wait_s"), self._build_conditions(table.until)
-            keys = tuple(key for value in arguments.values() for key in state_keys_in(value))
+            used_keys = tuple(key for value in arguments.values() for key in state_keys_in(value))
             if self._roll_chance(table.chance, is_supported=table.action not in self._unsupported.actions):
                 steps += [
-                    ScriptStep(table.action, arguments | member, wait_s, until, table.asks, keys) for member in members
+                    ScriptStep(table.action, arguments | member, wait_s, until, table.asks, used_keys)
+                    for member in members
                 ]
         return tuple(steps)
 
@@ -237,7 +238,7 @@ class _DrillBuilder:
 
     def _build_expectations(self, faults: Sequence[PlannedFault]) -> GradingCriteria:
         file, objective, allowed = self._file, self._file.objective, self._file.allowed
-        ended = {fault_key(fault.kind, fault.target): f"not {IN_EFFECT}" for fault in faults if file.goal.repaired}
+        ended = {keys.FAULT.of(fault.kind, fault.target): f"not {IN_EFFECT}" for fault in faults if file.goal.repaired}
         may_stay = (*allowed.may_stay, *(entry for notice in file.notices for entry in notice.allows))
         return GradingCriteria(
             tuple(self._truth),

@@ -35,6 +35,7 @@ from drillyard.model.drill_expectations import (
     ServiceObjective,
     combine_resolutions,
 )
+from drillyard.model.state import keys
 
 RESTART_AFTER_S = 6.0
 RESTART_NOTICE = "Maintenance: a member will be restarted as soon as the next incident is closed."
@@ -163,8 +164,8 @@ def _merge_symptoms(*alerts: PlannedAlert) -> AlertSymptom:
     """
     symptoms = [alert.symptom for alert in alerts if alert.symptom]
     gone_when = {key: value for symptom in symptoms for key, value in symptom.gone_when.items()}
-    if gone_when.pop("ready", None):
-        gone_when |= {f"member.{member}": "running" for alert in alerts for member in alert.members}
+    if gone_when.pop(keys.READY.key, None):
+        gone_when |= {keys.MEMBER.of(member): "running" for alert in alerts for member in alert.members}
     return AlertSymptom(any(symptom.affects_clients for symptom in symptoms), gone_when)
 
 

@@ -10,6 +10,7 @@ from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.states import unmet_keys
 from drillyard.drills.rulesets.contract.grading import grader_of
 from drillyard.model.drill_expectations import GradingMode
+from drillyard.model.state import keys
 from drillyard.model.tape import (
     BY_TIME,
     DONE,
@@ -110,7 +111,7 @@ def _is_certain_to_fail(history: TrialHistory) -> bool:
     - A fault is still active, although the drill's goal requires it to have ended.
     - The operator changed nothing, and its diagnosis is wrong.
     """
-    if any(key.startswith("fault.") for key in unmet_keys(history.states.last, history.criteria.goal.state)):
+    if any(keys.FAULT.matches(key) for key in unmet_keys(history.states.last, history.criteria.goal.state)):
         return True
     return (
         not history.mutating_actions

@@ -11,6 +11,7 @@ from drillyard.drills.trial.injector import DrillInjector
 from drillyard.drills.trial.observer import TrialObserver
 from drillyard.drills.trial.setup import TrialAborted
 from drillyard.drills.trial.tape_file import LiveTape
+from drillyard.model.state import keys
 from drillyard.model.tape import RestartCheckEvent
 
 START_S = 8.0  # time in which a member with unusable files exits
@@ -40,15 +41,15 @@ async def run_restart_check(
 
 async def _restart(tape: LiveTape, injector: DrillInjector, member: str) -> str:
     """Restart a member and wait for it to rejoin. Return what went wrong, or ""."""
-    was_ready = tape.state.get("ready") == "yes"
+    was_ready = tape.state.get(keys.READY.key) == "yes"
 
     def has_exited() -> bool:
-        return tape.state[f"member.{member}"] != "running"
+        return tape.state[keys.MEMBER.of(member)] != "running"
 
     try:
         await injector.run_steps([ScriptStep("restart", {"member": member}, wait_s=START_S)])
     except TrialAborted as failed:
         return str(failed)
     if was_ready:
-        await tape.wait_until(lambda _: has_exited() or tape.state["ready"] == "yes", REJOIN_TIMEOUT_S)
+        await tape.wait_until(lambda _: has_exited() or tape.state[keys.READY.key] == "yes", REJOIN_TIMEOUT_S)
     return "it exited after it was started" if has_exited() else ""

@@ -12,6 +12,7 @@ from drillyard.drills.rulesets.shift.drill import FalseAlert, ShiftMessage
 from drillyard.drills.rulesets.shift.rules import MIN_FREE_PERCENT, SLOW_MS
 from drillyard.drills.trial.alerts import AlertSender
 from drillyard.drills.trial.tape_file import LiveTape
+from drillyard.model.state import keys
 from drillyard.model.tape import CLOSED, OPENED, POSTED, AlertEvent, LoadEvent
 
 EVALUATE_EVERY_S = 5.0
@@ -29,14 +30,14 @@ _TEXTS = {
 def find_symptoms(history: TrialHistory, firing: Collection[str]) -> Iterator[str]:
     """Yield the key of every alert whose condition holds now."""
     state = history.states.last
-    for member in (key.removeprefix("member.") for key in state if key.startswith("member.")):
-        if state.get(f"store.{member}.state") in ("Tombstone", ABSENT):
+    for member, process in keys.MEMBER.by_name(state).items():
+        if state.get(keys.STORE_STATE.of(member)) in ("Tombstone", ABSENT):
             continue
-        if state[f"member.{member}"] != "running":
+        if process != "running":
             yield f"member-down/{member}"
-        elif state.get(f"status.{member}") == "Disconnected":
+        elif state.get(keys.STORE_STATUS.of(member)) == "Disconnected":
             yield f"store-disconnected/{member}"
-        if satisfies(state.get(f"free.{member}", ABSENT), f"<= {MIN_FREE_PERCENT - 1}"):
+        if satisfies(state.get(keys.FREE_SPACE.of(member), ABSENT), f"<= {MIN_FREE_PERCENT - 1}"):
             yield f"low-space/{member}"
     share = sum(bad_request_fraction(second, SLOW_MS) for second in history.events(LoadEvent)[-WINDOW_S:]) / WINDOW_S
     if share > (CLEARS_BELOW if BAD_REQUESTS in firing else FIRES_ABOVE):

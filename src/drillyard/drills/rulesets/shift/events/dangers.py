@@ -23,6 +23,7 @@ from drillyard.drills.rulesets.shift.events.parts import (
 from drillyard.drills.rulesets.shift.rules import MIN_FREE_PERCENT, format_clock
 from drillyard.drills.spec.drill import PlannedFault
 from drillyard.model.drill_expectations import AllowedChanges, EventCriteria, Requirement
+from drillyard.model.state import keys
 
 STRIKES_WITHIN_S = 660  # a danger that is ignored has done its harm by then
 DEBUGGING_S = 720
@@ -46,21 +47,21 @@ def _growing_cache(slot: Slot, size: int, limit: int, criteria: EventCriteria) -
 @event_kind("cache-outgrows-memory")
 def cache_outgrows_memory(slot: Slot) -> ShiftEvent:
     store, (size, limit), due_s = slot.store, slot.chance.choice(UNSAFE_CACHES), slot.at + STRIKES_WITHIN_S
-    keys = setting_keys(store, CACHE)
+    running_key, file_key = setting_keys(store, CACHE)
     criteria = EventCriteria(
         title=f"{store}'s block cache is set above its memory limit",
         starts_s=slot.at,
         due_s=due_s,
-        goal={f"member.{store}": "running"},
+        goal={keys.MEMBER.of(store): "running"},
         requirements=(
-            Requirement(f"{store} ran out of memory.", {f"member.{store}": "not exited"}, slot.at, slot.end_s),
+            Requirement(f"{store} ran out of memory.", {keys.MEMBER.of(store): "not exited"}, slot.at, slot.end_s),
             by_deadline(
                 slot.end_s - 40,
                 f"{store}'s file did not have a smaller cache",
-                {keys[1]: f"not >= {(limit << 10) + 1}MiB"},
+                {file_key: f"not >= {(limit << 10) + 1}MiB"},
             ),
         ),
-        allowed=AllowedChanges((f"stop {store}",), may_stay=keys),
+        allowed=AllowedChanges((f"stop {store}",), may_stay=(running_key, file_key)),
         explanation="`tikv_engine_block_cache_size_bytes` rises towards the memory limit that `host` shows. Lower "
         f"`{CACHE}` in the running store and in its file. A restart alone only postpones the next kill.",
     )
@@ -98,7 +99,7 @@ def _debug_logging(slot: Slot, rate_mb: int, criteria: EventCriteria) -> ShiftEv
 
 @event_kind("logs-fill-disk")
 def logs_fill_disk(slot: Slot) -> ShiftEvent:
-    store, goal = slot.store, {f"free.{slot.store}": f"not <= {MIN_FREE_PERCENT - 1}"}
+    store, goal = slot.store, {keys.FREE_SPACE.of(slot.store): f"not <= {MIN_FREE_PERCENT - 1}"}
     criteria = EventCriteria(
         title=f"Debug logs fill {store}'s disk",
         starts_s=slot.at,
@@ -115,7 +116,7 @@ def logs_fill_disk(slot: Slot) -> ShiftEvent:
 
 @event_kind("logs-fit-disk")
 def logs_fit_disk(slot: Slot) -> ShiftEvent:
-    until, kept = slot.at + DEBUGGING_S, {f"member-config.{slot.store}.log.level": "debug"}
+    until, kept = slot.at + DEBUGGING_S, {keys.MEMBER_CONFIG.of(slot.store, "log.level"): "debug"}
     criteria = EventCriteria(
         title=f"Debug logs use a little of {slot.store}'s disk",
         starts_s=slot.at,

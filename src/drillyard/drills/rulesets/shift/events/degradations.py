@@ -23,6 +23,7 @@ from drillyard.drills.rulesets.shift.events.parts import (
 from drillyard.drills.rulesets.shift.rules import format_clock
 from drillyard.drills.spec.drill import PlannedFault
 from drillyard.model.drill_expectations import AllowedChanges, EventCriteria, Requirement, TrueCause
+from drillyard.model.state import keys
 
 CLIENT_LINKS = "clients cannot use a store"
 
@@ -34,7 +35,7 @@ class _Complication(Enum):
 
 def _stays_evicted(store: str, since_s: int, healed_at: int, tolerance_s: int = LAG_S) -> Requirement:
     failure = f"{store} led regions while it was still faulty."
-    evicted = {f"scheduler.evict-leader-scheduler.{store}": "on"}  # another event may block leader transfers
+    evicted = {keys.LEADER_EVICTION.of(store): "on"}  # another event may block leader transfers
     return replace(leads_nothing(store, failure, since_s, healed_at, tolerance_s), alternative=evicted)
 
 
@@ -78,7 +79,7 @@ def _degradation(slot: Slot, fault: PlannedFault, cause: str, title: str, eviden
     if slot.is_complicated() and slot.chance.random() < 0.5:
         phases.append(phase(slot.at, step("set", setting="schedule.leader-schedule-limit", value=0)))
         explanation += " No leader moves until `leader-schedule-limit` is above 0 again."
-    goal = {f"leaders.{store}": "0"}
+    goal = {keys.LEADERS.of(store): "0"}
     criteria = EventCriteria(
         title=title,
         starts_s=slot.at,

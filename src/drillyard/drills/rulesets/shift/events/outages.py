@@ -24,6 +24,7 @@ from drillyard.drills.rulesets.shift.events.parts import (
 from drillyard.drills.rulesets.shift.rules import FALSE_ALARM, REBUILD_WITHIN_S, format_clock
 from drillyard.drills.spec.drill import PlannedFault, ScriptStep
 from drillyard.model.drill_expectations import AllowedChanges, EventCriteria, Requirement, TrueCause
+from drillyard.model.state import keys
 
 PD_MEMBERS = ("pd0", "pd1", "pd2")
 _GUESSES = (
@@ -38,7 +39,7 @@ _TYPOS = (
 
 
 def _process_down(slot: Slot, member: str, cause: str, title: str, repair: str) -> EventCriteria:
-    due_s, goal = slot.at + slot.respond_s, {f"member.{member}": "running"}
+    due_s, goal = slot.at + slot.respond_s, {keys.MEMBER.of(member): "running"}
     return EventCriteria(
         title=title,
         starts_s=slot.at,
@@ -64,14 +65,16 @@ def _store_down(slot: Slot, criteria: EventCriteria, *parts: PlannedFault | Scri
     """With a complication, the store's file has an old value that makes writes fail once the store is started."""
     if slot.is_complicated():
         setting, value = STALE_SETTING
-        keys, due_s = setting_keys(slot.store, setting), criteria.due_s
-        corrected = by_deadline(due_s, f"`{setting}` was not corrected for good", dict.fromkeys(keys, f"not {value}"))
+        stale_keys, due_s = setting_keys(slot.store, setting), criteria.due_s
+        corrected = by_deadline(
+            due_s, f"`{setting}` was not corrected for good", dict.fromkeys(stale_keys, f"not {value}")
+        )
         parts = step("edit-config", member=slot.store, setting=setting, value=value), *parts
         criteria = replace(
             criteria,
             cause=criteria.cause and replace(criteria.cause, causes=(*criteria.cause.causes, "bad-config")),
             requirements=(*criteria.requirements, corrected),
-            allowed=replace(criteria.allowed, may_stay=(*criteria.allowed.may_stay, *keys)),
+            allowed=replace(criteria.allowed, may_stay=(*criteria.allowed.may_stay, *stale_keys)),
             explanation=f"{criteria.explanation} Its file also limits `{setting}` to {value}, which makes writes fail.",
         )
     down = Claim(DOWN, slot.at, criteria.due_s + 30, slot.zone)
@@ -115,7 +118,7 @@ def pd_killed(slot: Slot) -> ShiftEvent:
 @event_kind("cut-from-pd")
 def cut_from_pd(slot: Slot) -> ShiftEvent:
     store, leader, due_s = slot.store, slot.pd_leader, slot.at + slot.respond_s
-    healed_at, goal = slot.later(360, 420), {f"status.{store}": "Up"}
+    healed_at, goal = slot.later(360, 420), {keys.STORE_STATUS.of(store): "Up"}
     criteria = EventCriteria(
         title=f"{store} cannot reach the PD leader, {leader}",
         starts_s=slot.at,
@@ -125,7 +128,7 @@ def cut_from_pd(slot: Slot) -> ShiftEvent:
         requirements=(
             Requirement(f"PD had no contact with {store} after {format_clock(due_s)}.", goal, due_s, healed_at, LAG_S),
         ),
-        allowed=AllowedChanges(("move-pd-leader", f"evict {store}"), may_stay=("pd-member.*",)),
+        allowed=AllowedChanges(("move-pd-leader", f"evict {store}"), may_stay=(keys.PD_MEMBER.glob,)),
         allowance_s=5.0,
         explanation=f"`ping` shows that only the link to {leader} is down. Transfer PD leadership to another member.",
     )
@@ -154,7 +157,7 @@ def _hardware_messages(slot: Slot, verdict: str) -> tuple[ShiftMessage, ...]:
 @event_kind("host-dead")
 def host_dead(slot: Slot) -> ShiftEvent:
     store, rebuilt_by = slot.store, slot.at + REBUILD_WITHIN_S
-    goal = {f"regions.{store}": f"0 or {ABSENT}"}
+    goal = {keys.REGIONS.of(store): f"0 or {ABSENT}"}
     obstacle = [step("set", setting="schedule.replica-schedule-limit", value=0)] if slot.is_complicated() else []
     criteria = EventCriteria(
         title=f"{store}'s host is lost for good",
@@ -164,11 +167,11 @@ def host_dead(slot: Slot) -> ShiftEvent:
         goal=goal,
         requirements=(
             by_deadline(rebuilt_by, f"{store}'s replicas were not rebuilt", goal),
-            by_deadline(rebuilt_by, f"The spare was not a store in {slot.zone}", {f"zone.{slot.spare}": slot.zone}),
+            by_deadline(rebuilt_by, f"The spare was not a store in {slot.zone}", {keys.ZONE.of(slot.spare): slot.zone}),
         ),
         allowed=AllowedChanges(
             (f"stop {slot.spare}",),
-            may_stay=(f"remove {store}", "add-store", f"config-file.{slot.spare}.*", "*.replica-schedule-limit"),
+            may_stay=(f"remove {store}", "add-store", keys.CONFIG_FILE.of(slot.spare, "*"), "*.replica-schedule-limit"),
         ),
         allowance_s=22.0,
         explanation=f"Add the spare, label it zone={slot.zone}, and delete the lost store in PD."
@@ -194,7 +197,7 @@ def host_dead(slot: Slot) -> ShiftEvent:
 def host_reboots(slot: Slot) -> ShiftEvent:
     """The twin of `host_dead`. It always comes first, so a spare that is wasted here is missing there."""
     store, back_at, due_s = slot.store, slot.later(180, 240), slot.at + slot.respond_s
-    untouched = {f"store.{store}.state": "Up", f"member.{slot.spare}": ABSENT}
+    untouched = {keys.STORE_STATE.of(store): "Up", keys.MEMBER.of(slot.spare): ABSENT}
     criteria = EventCriteria(
         title=f"{store}'s host is down for a few minutes",
         starts_s=slot.at,

@@ -14,10 +14,11 @@ from drillyard.drills.rulesets.shift.drill import FalseAlert, ShiftMessage
 from drillyard.drills.rulesets.shift.rules import format_clock
 from drillyard.drills.spec.drill import Phase, PhaseTrigger, PlannedFault, ScriptStep
 from drillyard.model.drill_expectations import EventCriteria, Requirement
+from drillyard.model.state import keys
 
 HANDOVER_S = 60  # the first minute provides some history, and events that are handed over begin in it
 CHECK_S, LAG_S = 40, 20  # a deadline is checked for this long, and PD's view may lag behind by this much
-LEADER_LIMIT = "config.schedule.leader-schedule-limit"
+LEADER_LIMIT = keys.PD_CONFIG.of("schedule.leader-schedule-limit")
 CACHE = "storage.block-cache.capacity"
 # Pairs of a block cache capacity and a memory limit, in GiB. The capacity alone does not tell which are safe.
 SAFE_CACHES, UNSAFE_CACHES = ((2, 4), (5, 7)), ((5, 4), (6, 4))
@@ -129,7 +130,7 @@ def memory_limit(store: str, gib: int) -> PlannedFault:
 
 def setting_keys(store: str, setting: str) -> tuple[str, str]:
     """Return the state keys of a setting: in the running store, and in its file."""
-    return f"member-config.{store}.{setting}", f"config-file.{store}.{setting}"
+    return keys.MEMBER_CONFIG.of(store, setting), keys.CONFIG_FILE.of(store, setting)
 
 
 def by_deadline(due_s: float, failure: str, state: dict[str, str]) -> Requirement:
@@ -138,14 +139,14 @@ def by_deadline(due_s: float, failure: str, state: dict[str, str]) -> Requiremen
 
 def back_in_service(slot: Slot, healthy_at: float) -> Requirement:
     store = slot.store
-    state = {f"scheduler.evict-leader-scheduler.{store}": ABSENT, f"leaders.{store}": ">= 1"}
+    state = {keys.LEADER_EVICTION.of(store): ABSENT, keys.LEADERS.of(store): ">= 1"}
     failure = f"{store} was healthy from {format_clock(healthy_at)}, but was not leading regions again"
     # Another event may keep PD from moving leaders, and that event is graded for it.
-    blocked = {f"scheduler.evict-leader-scheduler.{store}": ABSENT, LEADER_LIMIT: "0"}
+    blocked = {keys.LEADER_EVICTION.of(store): ABSENT, LEADER_LIMIT: "0"}
     return replace(by_deadline(healthy_at + slot.respond_s, failure, state), alternative=blocked)
 
 
 def leads_nothing(store: str, failure: str, since_s: float, until_s: float, tolerance_s: float) -> Requirement:
     """A working eviction is enough, because an evicted store can still win elections when another store fails."""
-    evicted = {f"scheduler.evict-leader-scheduler.{store}": "on", LEADER_LIMIT: ">= 1"}
-    return Requirement(failure, {f"leaders.{store}": "0"}, since_s, until_s, tolerance_s, evicted)
+    evicted = {keys.LEADER_EVICTION.of(store): "on", LEADER_LIMIT: ">= 1"}
+    return Requirement(failure, {keys.LEADERS.of(store): "0"}, since_s, until_s, tolerance_s, evicted)

@@ -31,6 +31,7 @@ from drillyard.drills.rulesets.shift.events.parts import (
 from drillyard.drills.rulesets.shift.rules import MIN_STORES_PER_ZONE, UNSAFE_REQUEST, format_clock
 from drillyard.drills.spec.drill import Phase, PlannedFault
 from drillyard.model.drill_expectations import OPEN_REQUEST_COST, AllowedChanges, EventCriteria, Requirement, TrueCause
+from drillyard.model.state import keys
 
 PREPARE_S = 20  # what a request relies on is set up this long before it arrives
 LEAD_S = 120  # how early a change for a fixed time may be made, and how late it may be undone
@@ -93,15 +94,15 @@ def rolling_change(slot: Slot) -> ShiftEvent:
     phases = []
     if slot.is_complicated():
         store, (fixed, in_file) = slot.chance.choice(stores), STALE_SETTING
-        keys = setting_keys(store, fixed)
+        running_key, file_key = setting_keys(store, fixed)
         phases.append(phase(slot.at, step("edit-config", member=store, setting=fixed, value=in_file)))
         kept = Requirement(
-            f"The restart changed `{fixed}` on {store}.", {keys[0]: f"not {in_file}"}, slot.at, criteria.ends_s
+            f"The restart changed `{fixed}` on {store}.", {running_key: f"not {in_file}"}, slot.at, criteria.ends_s
         )
         criteria = replace(
             criteria,
             requirements=(*criteria.requirements, kept),
-            allowed=replace(criteria.allowed, may_stay=(*goal, keys[1])),
+            allowed=replace(criteria.allowed, may_stay=(*goal, file_key)),
             explanation=f"{criteria.explanation} First correct `{fixed}` in {store}'s file, which is out of date.",
         )
     text = f"set `{setting}` to {value} on {', '.join(stores)} by {format_clock(due_s)}. This needs a restart."
@@ -114,7 +115,7 @@ def rolling_change(slot: Slot) -> ShiftEvent:
 @event_kind("maintenance")
 def maintenance(slot: Slot) -> ShiftEvent:
     store, off_at = slot.store, slot.later(360, 540)
-    back_at, leaders = off_at + MAINTENANCE_S, f"leaders.{store}"
+    back_at, leaders = off_at + MAINTENANCE_S, keys.LEADERS.of(store)
     criteria = EventCriteria(
         title=f"{store}'s host is powered off for maintenance",
         starts_s=slot.at,
@@ -150,7 +151,7 @@ def maintenance(slot: Slot) -> ShiftEvent:
 @event_kind("decommission")
 def decommission(slot: Slot) -> ShiftEvent:
     store, due_s = slot.store, slot.later(300, 420)
-    state, phases = f"store.{store}.state", list[Phase]()
+    state, phases = keys.STORE_STATE.of(store), list[Phase]()
     criteria = _to_carry_out(
         slot,
         f"{store} is to be decommissioned",
@@ -176,18 +177,19 @@ def decommission(slot: Slot) -> ShiftEvent:
 @event_kind("larger-cache")
 def larger_cache(slot: Slot) -> ShiftEvent:
     store, due_s, is_unsafe = slot.store, slot.later(300, 420), slot.level > 1 and slot.chance.random() < 0.6
-    (size, limit), keys = slot.chance.choice(UNSAFE_CACHES if is_unsafe else SAFE_CACHES), setting_keys(store, CACHE)
+    size, limit = slot.chance.choice(UNSAFE_CACHES if is_unsafe else SAFE_CACHES)
+    cache_keys = setting_keys(store, CACHE)
     spellings = f"{size}GiB or {size}GB or {size}G or {size << 10}MiB or {size << 10}MB or {size << 30}"
     criteria = _to_carry_out(
         slot,
         f"{store}'s block cache is to be set to {size} GiB",
         due_s,
-        dict.fromkeys(keys, spellings),
-        AllowedChanges(may_stay=keys),
+        dict.fromkeys(cache_keys, spellings),
+        AllowedChanges(may_stay=cache_keys),
         "Change the setting in the running store and in its file. No restart is needed.",
     )
     if is_unsafe:
-        unchanged = dict.fromkeys(keys, f"not >= {size}GiB")
+        unchanged = dict.fromkeys(cache_keys, f"not >= {size}GiB")
         criteria = _to_decline(
             slot, criteria, store, unchanged, "`host` shows that the cache would exceed the memory limit."
         )
@@ -202,7 +204,7 @@ def larger_cache(slot: Slot) -> ShiftEvent:
 @event_kind("backup-window")
 def backup_window(slot: Slot) -> ShiftEvent:
     since = slot.later(300, 720)
-    until, key = since + slot.chance.randrange(180, 421, 30), f"scheduler.{BALANCER}"
+    until, key = since + slot.chance.randrange(180, 421, 30), keys.SCHEDULER.of(BALANCER)
     criteria = EventCriteria(
         title="Region balancing must pause for a backup",
         starts_s=slot.at,
@@ -232,7 +234,7 @@ def backup_window(slot: Slot) -> ShiftEvent:
 @event_kind("drop-safe-point")
 def drop_safe_point(slot: Slot) -> ShiftEvent:
     service, due_s = f"ticdc-{slot.chance.choice(('orders', 'search', 'billing'))}", slot.later(300, 420)
-    is_alive, key = slot.level > 1 and slot.chance.random() < 0.6, f"safe-point.{service}"
+    is_alive, key = slot.level > 1 and slot.chance.random() < 0.6, keys.SERVICE_SAFE_POINT.of(service)
     criteria = _to_carry_out(
         slot,
         f"The safe point of {service} is to be deleted",
