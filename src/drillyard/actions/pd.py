@@ -206,7 +206,8 @@ async def _read_label_keys(cluster: ClusterAccess) -> list[set[str]]:
 
 def _effects_of_setting(call: ActionCall) -> Iterator[str]:
     setting = call.text("setting")
-    yield from (f"set config*.{setting}", f"set temporary*.{setting}")  # PD accepts a name without its section
+    for entry in (keys.PD_CONFIG, keys.TEMPORARY_CONFIG):
+        yield sets(f"{entry.prefix}*.{setting}")  # PD accepts a name without its section
     if lowers_redundancy(setting, call.arguments.get("value"), call.initial_state):
         yield "lower-redundancy"
 
