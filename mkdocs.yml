@@ -90,6 +90,7 @@ nav:
       - Causes: reference/causes.md
       - Drills and grading: reference/drills.md
       - Drill files: reference/drill-files.md
+      - State keys: reference/state-keys.md
       - Runbook: reference/runbook.md
       - The emulator: reference/emulator.md
   - Internals:

@@ -18,6 +18,7 @@ from tools import (
     findings_page,
     monitoring_files,
     performance_page,
+    state_keys_page,
     stubs,
 )
 from tools.real_servers import page as real_servers_page
@@ -35,6 +36,7 @@ PAGES: Mapping[str, tuple[str, Callable[[], str]]] = {
     "reference/findings.md": ("src/drillyard/health/findings and tools/findings_page.py", findings_page.text),
     "reference/python-api.md": ("src/drillyard/api and the records it returns", api_page.text),
     "reference/faults.md": ("tools/faults_page.py and src/drillyard/faults", faults_page.text),
+    "reference/state-keys.md": ("src/drillyard/model/state/keys.py", state_keys_page.text),
     "internals/pd-compatibility.md": ("tests/real/fidelity.toml", fidelity_page.text),
 }
 

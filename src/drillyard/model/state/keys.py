@@ -145,7 +145,7 @@ STORE_SCHEDULER = PairKey(
     KeyKind.SETTING,
     StatePart.SCHEDULERS,
     When.FULL_READ,
-    about="Any other scheduler that applies to one store",
+    about="A scheduler that applies to one store. This is the general form of the two keys above",
     values="`on` or `paused`",
     wording=Wording("PD's {} for {}", absent="off"),
 )
