@@ -30,6 +30,11 @@ class Problems:
 
     def __init__(self) -> None:
         self.by_path: dict[KeyPath, str] = {}
+        self.warnings: dict[KeyPath, str] = {}  # probable mistakes that do not make the document invalid
+
+    def warn(self, path: KeyPath, text: str) -> None:
+        if len(self.warnings) < MAX_LOCATED_PROBLEMS:
+            self.warnings.setdefault(path, text)
 
     def add(self, path: KeyPath, text: str) -> None:
         if path not in self.by_path and len(self.by_path) == MAX_LOCATED_PROBLEMS:

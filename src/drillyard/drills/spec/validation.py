@@ -17,6 +17,7 @@ from drillyard.actions.table import actions
 from drillyard.drills.grading.changes import VERBS, VERBS_WITH_SUBJECT
 from drillyard.drills.spec import fields
 from drillyard.drills.spec.drill import PhaseTrigger, ScriptStep
+from drillyard.drills.spec.key_spelling import describe_unknown_key
 from drillyard.drills.spec.scope import FileScope
 from drillyard.drills.spec.targets import state_keys_in
 from drillyard.faults.fault import resolve_fault_options
@@ -31,6 +32,7 @@ from drillyard.load.plan import LoadPlan
 from drillyard.model.state.lookup import FACT_PREFIXES, SETTING_PREFIXES, is_setting
 
 _CAUSE_NAME = re.compile(r"(?=.{1,60}$)[a-z][a-z0-9]*(-[a-z0-9]+)*")
+_WILDCARD = re.compile(r"[*?\[]")
 _TIMEOUTS = ("time_s", "for_s", "diagnose_s", "restore_s", "stays_s")  # these durations may be infinite
 # Fields in which braces are ordinary characters.
 _VERBATIM = ("source", "name", "lost_at_restart", "causes", "targets", "pd_settings", "tikv_settings", "value")
@@ -86,7 +88,20 @@ def _check_conditions(table: Table, scope: FileScope) -> None:
 
 def _check_state_key(path: KeyPath, key: str, scope: FileScope) -> None:
     prefix, known = key.partition(".")[0], (*SETTING_PREFIXES, *FACT_PREFIXES)
-    scope.problems.check_name(path, "state key prefix", prefix, known, "drillyard drill new --help")
+    if scope.problems.check_name(path, "state key prefix", prefix, known, "drillyard drill new --help"):
+        _warn_if_unknown(path, key, scope)
+
+
+def _check_setting(path: KeyPath, pattern: str, scope: FileScope) -> None:
+    has_known_prefix = scope.problems.check_name(path, "setting prefix", pattern.partition(".")[0], SETTING_PREFIXES)
+    if has_known_prefix and not _WILDCARD.search(pattern):
+        _warn_if_unknown(path, pattern, scope)
+
+
+def _warn_if_unknown(path: KeyPath, key: str, scope: FileScope) -> None:
+    """This is not an error, because files that released versions accept must keep loading."""
+    if warning := describe_unknown_key(key):
+        scope.problems.warn(path, warning)
 
 
 # ---- The file as a whole ----
@@ -254,13 +269,13 @@ def _check_permissions(table: Table, scope: FileScope) -> None:
             _check_change(path, entry, scope)
     for name in ("mitigations", "may_stay", "allows"):
         for path, entry in table.items(name):
-            if "." in entry.partition(" ")[0]:
-                scope.problems.check_name(path, "setting prefix", entry.partition(".")[0], SETTING_PREFIXES)
-            elif not is_setting(entry):
+            if "." in entry.partition(" ")[0] or is_setting(entry):
+                _check_setting(path, entry, scope)
+            else:
                 _check_change(path, entry, scope)
     for path, pattern in table.items("protects"):
-        if "*" not in (prefix := pattern.partition(".")[0]):
-            scope.problems.check_name(path, "setting prefix", prefix, SETTING_PREFIXES)
+        if "*" not in pattern.partition(".")[0]:
+            _check_setting(path, pattern, scope)
 
 
 def _check_change(path: KeyPath, entry: str, scope: FileScope) -> None:
