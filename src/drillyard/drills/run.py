@@ -48,7 +48,7 @@ _REQUIRED_ABILITIES = {"edit-config": Ability.CONFIG_FILE, "replace": Ability.RE
 class TrialRequest:
     """A request to run one trial. `seed` determines the drill's random choices."""
 
-    drill: str
+    drill: catalogue.DrillSource
     operator: Operator
     seed: int
     cluster: UpRequest  # the requested cluster, before the drill's own requirements are added
@@ -74,7 +74,7 @@ def random_seed() -> int:
     return random.randrange(1, 10**6)  # noqa: S311  # short enough to retype
 
 
-def load_for_cluster(name: str, seed: int, asked: UpRequest | None) -> Drill:
+def load_for_cluster(name: catalogue.DrillSource, seed: int, asked: UpRequest | None) -> Drill:
     """Load a drill, limiting its random choices to what the requested cluster supports. None sets no limit."""
     abilities = frozenset(Ability) if asked is None else _abilities_of(asked)
     kinds = frozenset(kind.name for kind in KINDS.values() if not kind.needs <= abilities)

@@ -10,6 +10,7 @@ MAX_RECORDING_BYTES = 64 * MIB  # files that Drillyard writes and later reads in
 MAX_REQUEST_BYTES = MIB  # HTTP request bodies
 MAX_DEPTH = 64  # nesting depth of lists and tables
 MAX_TABLES = 200  # tables in one list, such as faults, steps or the members of a role
+MAX_FOLDER_FILES = 500  # TOML files in a folder of drills
 MAX_SETTINGS = 5000  # settings in one table, or properties in a workload
 MAX_THREADS = 100_000  # load generator threads
 MAX_NUMBER = 1e15  # largest value of a numeric fault option

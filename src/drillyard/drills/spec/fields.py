@@ -190,6 +190,6 @@ class ChangeTable(DrillTable, frozen=True):
 class CombinationFile(DrillTable, frozen=True):
     format: Literal[2]
     title: str
-    combines: str  # the suite from which to pick two drills
+    combines: str  # the suite from which to pick two drills: a built-in one, or a folder relative to the file
     hides: bool = False
     changes: Annotated[tuple[ChangeTable, ...], Tables] = ()
