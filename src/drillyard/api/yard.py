@@ -216,7 +216,7 @@ class Yard:
     ) -> Replay:
         """Replay the operator's calls from the tape of a virtual-time trial, to confirm its grade.
 
-        Pass `drill` if the trial used your own drill file, and `topology` if it used a custom topology.
+        If the trial used your own drill, pass its file or folder as `drill`. Pass `topology` if it used a custom one.
         """
         from drillyard.drills.replay import replay
 

@@ -156,6 +156,11 @@ def is_file(name: str) -> bool:
     return name.lower().endswith(".toml") or "/" in name
 
 
+def is_folder(name: str) -> bool:
+    """True if a folder has this path, and no built-in drill or suite has it as its name."""
+    return name not in (*names(), *GENERATED_DRILLS, *SUITES) and os.path.isdir(name)  # noqa: PTH112  # never raises
+
+
 def is_combined(drill: DrillSource) -> bool:
     """True if the seed chooses the drill's incidents, so that each seed is a task of its own."""
     return drill in GENERATED_DRILLS or _combined_suite(copy_of(drill).text) is not None
@@ -198,7 +203,7 @@ def copy_of(drill: DrillSource) -> DrillCopy:
 def read_source(name: str) -> str:
     if name in GENERATED_DRILLS:
         raise BadDrill(f"{name} is generated from a seed, and has no file", "run it to see its events in the grade")
-    if name not in names() and os.path.isdir(name):  # noqa: PTH112  # `Path.is_dir` can raise
+    if is_folder(name):
         raise BadDrill(f"{name} is a folder, not a drill", "pass one of its files, or use the folder as the suite")
     if not is_file(name) and name not in names():
         hint = suggest(name, (*names(), *GENERATED_DRILLS), "drillyard drill list")
@@ -264,7 +269,9 @@ def _read_fields(source: str, text: str, tree: dict[str, Any], seed: int, *, has
     return file_format, convert(tree, schema, source, FIX_HINT)
 
 
-def parse(name: str, text: str, seed: int, unsupported: UnsupportedFeatures = NOTHING, parts: Sequence[tuple[str, str]] = ()) -> Drill:
+def parse(
+    name: str, text: str, seed: int, unsupported: UnsupportedFeatures = NOTHING, parts: Sequence[tuple[str, str]] = ()
+) -> Drill:
     source = f"drill {name}"
     try:
         tree = parse_toml(text, source, endless=True)

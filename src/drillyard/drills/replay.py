@@ -163,7 +163,7 @@ def _event_sort_key(event: TapeEvent) -> tuple[float, str]:
 async def replay(
     scope: OperationContext, path: Path, drill: str | None = None, topology: Topology | None = None
 ) -> Replay:
-    """Replay the tape at `path`. Pass the drill's file as `drill` if it is not built in.
+    """Replay the tape at `path`. Pass the drill's file or folder as `drill` if it is not built in.
 
     Raises Misuse if the tape cannot be replayed.
     """
@@ -173,9 +173,8 @@ async def replay(
         raise Misuse(
             f"{path} was not recorded on virtual time", "only tapes from `drill run --runtime virtual` can be replayed"
         )
-    if drill is None and not catalogue.suite_of(trial.drill):
-        raise Misuse(f"{path} was not recorded with a built-in drill", "pass the drill file with --drill")
-    _check_drill(catalogue.load(drill or trial.drill, trial.seed), trial)
+    source = _find_drill(path, trial, drill)
+    _check_drill(catalogue.load(source, trial.seed), trial)
 
     async def operate(session: OperatorSession) -> None:
         session.call_delay_s = 0.0  # the recorded times already include it
@@ -184,8 +183,23 @@ async def replay(
     options = TrialOptions(trial.expected.grading, None, trial.calls, trial.ends_at_harm, trial.limits)
     operator = Operator(f"replay of {trial.operator}", operate, is_built_in=True)
     cluster = UpRequest(runtime=trial.runtime, topology=topology)
-    order = TrialRequest(drill or trial.drill, operator, trial.seed, cluster, options=options)
+    order = TrialRequest(source, operator, trial.seed, cluster, options=options)
     return Replay(recorded, await run_drill(scope, order, on_tape=live.append))
+
+
+def _find_drill(tape: Path, trial: TrialEvent, given: str | None) -> str:
+    """Return the drill that recorded the tape. Raises Misuse rather than return another drill with the same name."""
+    custom_hash = "" if trial.suite else trial.drill_hash
+    if not given:
+        if not catalogue.suite_of(trial.drill) or custom_hash not in ("", catalogue.hash_of(trial.drill)):
+            raise Misuse(f"{tape} was not recorded with a built-in drill", "pass the drill file with --drill")
+        return trial.drill
+    if catalogue.is_folder(given):
+        given = catalogue.select(trial.drill, catalogue.names(given), given)
+    if custom_hash and (found := catalogue.hash_of(given)) != custom_hash:
+        problem = f"{given} is not the drill that recorded the tape: its hash is {found}, not {custom_hash}"
+        raise Misuse(problem, f"pass the file of the drill {trial.drill} as it was when the trial ran")
+    return given
 
 
 def _check_drill(drill: Drill, trial: TrialEvent) -> None:

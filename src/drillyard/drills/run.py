@@ -161,6 +161,7 @@ async def run_drill(
     `on_event` is called for each recorded event, and `on_tape` is called once with the live tape. The drill's name is
     added to the trial's file names only when the trial ends, so that the file names give the operator no hint.
     """
+    order = replace(order, drill=catalogue.snapshot(order.drill))  # so that the hash is that of the drill that runs
     operator = order.operator
     drill = apply_trial_options(load_for_cluster(order.drill, order.seed, order.cluster), operator, order.options)
     request, entry = build_cluster_request(drill, order.cluster), entry_named(order.cluster.runtime)
@@ -231,6 +232,7 @@ def _build_tape_header(drill: Drill, order: TrialRequest, runtime: str) -> Trial
         calls=drill.calls,
         is_combined=catalogue.is_combined(order.drill),
         ends_at_harm=order.options.ends_at_harm,
+        drill_hash=catalogue.hash_of(order.drill),
     )
 
 

@@ -108,6 +108,7 @@ class TrialEvent(TapeEvent):
     calls: int | None = None
     ends_at_harm: bool = False
     is_combined: bool = False  # the seed chose the incidents: two drills, or a shift's events
+    drill_hash: str = ""  # tells apart drills with the same name, and versions of one file; empty on older tapes
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -313,7 +313,9 @@ def grade(tape: str, as_json: bool) -> int:
 
 @drill.command(examples=["drill replay trial.jsonl"])
 @click.argument("tape", metavar="TAPE")
-@option("--drill", "file", help="The drill file, if the trial did not use a built-in drill.", metavar="FILE")
+@option(
+    "--drill", "file", help="The drill file or its folder, if the trial did not use a built-in drill.", metavar="FILE"
+)
 @as_click_options(one for one in WANTED if one.name == "topology")
 @json_option
 def replay(tape: str, file: str | None, topology: str | None, as_json: bool) -> int:
@@ -489,11 +491,13 @@ def _report_trial(command: CommandRun, result: GradedTrial, retried: Sequence[Gr
 
 def _report_trials(command: CommandRun, trials: Sequence[GradedTrial], retried: Sequence[GradedTrial]) -> int:
     """Print the summary of several trials and return the exit code."""
+    from drillyard.drills.reports.drill_labels import label_drills
     from drillyard.drills.reports.statistics import GroupKey, summarise_by_drill, summarise_grades
     from drillyard.drills.reports.text_summary import summary_table_lines
     from drillyard.output import console
 
-    grades = [(GroupKey.from_header(trial.trial), trial.grade) for trial in trials]
+    labels = label_drills([trial.trial for trial in trials])
+    grades = [(GroupKey.from_header(one.trial, label), one.grade) for one, label in zip(trials, labels, strict=True)]
 
     def print_as_text() -> None:
         for line in summary_table_lines(grades):
@@ -578,7 +582,8 @@ def _show_operator_output(result: GradedTrial) -> None:
 def _trial_to_json(result: GradedTrial) -> dict[str, Any]:
     from dataclasses import asdict
 
-    trial = {name: result.trial[name] for name in ("drill", "seed", "operator", "separation", "runtime", "truth")}
+    names = "drill", "suite", "drill_hash", "seed", "operator", "separation", "runtime", "truth"
+    trial = {name: result.trial[name] for name in names}
     trial |= asdict(result.grade)
     if charges := result.grade.charges:
         trial["charges"] |= {"cost_s": charges.cost_s, "excess_s": charges.excess_s}

@@ -75,7 +75,7 @@ def _filter_trials(trials: Trials, operator: str, drill: str | None = None) -> l
 
 
 def _summarise(trials: Trials) -> Campaign:
-    return summarise_grades([(GroupKey.from_header(trial.header), trial.grade) for trial in trials])
+    return summarise_grades([(GroupKey.from_header(trial.header, trial.drill), trial.grade) for trial in trials])
 
 
 def _anchor(trials: Trials, operator: str, drill: str) -> str:

@@ -9,17 +9,19 @@ from collections.abc import Sequence
 
 from drillyard.drills.grading import grade
 from drillyard.drills.reports import comparison, plots, transcript, trial_sections
+from drillyard.drills.reports.drill_labels import label_drills
 from drillyard.drills.reports.trial_view import TrialReportView
 from drillyard.html import chart
 from drillyard.html.markup import app_bar, page
-from drillyard.model.tape import TapeEvent
+from drillyard.model.tape import TapeEvent, find_trial_event
 from drillyard.model.transcript import OperatorOutput
 
 
 def render_report(tapes: Sequence[Sequence[TapeEvent]], outputs: Sequence[OperatorOutput] = ()) -> str:
     """Render the report. `outputs` is either empty or has one entry per tape."""
-    pairs = zip(tapes, outputs or [OperatorOutput()] * len(tapes), strict=True)
-    trials = [TrialReportView(tape, grade(tape), output) for tape, output in pairs]
+    labels = label_drills([find_trial_event(tape) for tape in tapes])
+    parts = zip(tapes, outputs or [OperatorOutput()] * len(tapes), labels, strict=True)
+    trials = [TrialReportView(tape, grade(tape), output, label) for tape, output, label in parts]
     style = chart.STYLE + plots.STYLE + trial_sections.STYLE + transcript.STYLE
     if len(trials) == 1:
         [one] = trials

@@ -90,11 +90,12 @@ class GroupKey(NamedTuple):
     seed: int | None = None
 
     @classmethod
-    def from_header(cls, header: TrialEvent) -> GroupKey:
+    def from_header(cls, header: TrialEvent, label: str = "") -> GroupKey:
+        """Return a trial's group. Pass its label from `label_drills` if the trials can be of several drills."""
         is_combined = (
             header.is_combined or header.suite.partition(" ")[0] == COMBINED_SUITE
         )  # older tapes lack the field
-        return cls(header.drill, header.seed if is_combined else None)
+        return cls(label or header.drill, header.seed if is_combined else None)
 
 
 Values = Mapping[GroupKey, Sequence[float]]  # a value for each trial or pair of trials; no group is empty

@@ -28,6 +28,7 @@ class TrialReportView:
     tape: Sequence[TapeEvent]
     grade: Grade
     output: OperatorOutput = field(default_factory=OperatorOutput)
+    drill_label: str = ""  # from `label_drills`
 
     @cached_property
     def history(self) -> TrialHistory:
@@ -39,7 +40,7 @@ class TrialReportView:
 
     @property
     def drill(self) -> str:
-        return self.header.drill
+        return self.drill_label or self.header.drill
 
     @property
     def operator(self) -> str:
