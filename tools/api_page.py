@@ -180,7 +180,7 @@ SECTIONS = {
     START: ("cluster_sync", "cluster", "ClusterOptions", "Cluster", "SyncCluster"),
     HEALTH: ("Report", "Problem", "ClusterFinding", "Cause", "MemberRow"),
     FAULTS: ("InjectedFault", "ChaosLog", "ChaosFault", "LoadPlan", "SyncLoad", "LoadResult"),
-    DRILLS: ("Yard", "OperatorOptions", "OperatorSession", "ActionResult", "GradedTrial", "Grade"),
+    DRILLS: ("Yard", "list_drills", "OperatorOptions", "OperatorSession", "ActionResult", "GradedTrial", "Grade"),
     CAMPAIGNS: (
         "load_campaign",
         "read_tape",

@@ -15,6 +15,7 @@ _EXPORTS = {  # module -> the public names that it defines
     "actions.executor": ("ActionExecutor",),
     "actions.requests": ("ActionResult", "Outcome", "Policy", "Prediction", "Request"),
     "api.campaigns": ("load_campaign", "read_tape"),
+    "api.suites": ("list_drills",),
     "campaigns.records": ("TrialKey", "TrialResult"),
     "campaigns.summary": ("CampaignSummary", "CampaignTrial", "OperatorComparison", "OperatorStats"),
     "drills.reports.statistics": ("ScoreComparison",),

@@ -11,6 +11,7 @@ from drillyard.actions.requests import Prediction as Prediction
 from drillyard.actions.requests import Request as Request
 from drillyard.api.campaigns import load_campaign as load_campaign
 from drillyard.api.campaigns import read_tape as read_tape
+from drillyard.api.suites import list_drills as list_drills
 from drillyard.campaigns.records import TrialKey as TrialKey
 from drillyard.campaigns.records import TrialResult as TrialResult
 from drillyard.campaigns.summary import CampaignSummary as CampaignSummary

@@ -9,7 +9,8 @@ This module lists the trials and judges their results, and `campaigns.drill_chec
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from drillyard.drills import catalogue
@@ -95,6 +96,7 @@ class AllowanceCheck:
     allowance_s: float | None
     min_s: float = 0.0  # the cost of the most expensive solution
     max_s: float = math.inf  # infinite if the first solution did not run or did not pass
+    source: str = ""  # drill name or file path
 
     @property
     def holds(self) -> bool:
@@ -129,19 +131,32 @@ def build_check_cases(name: str, seed: int, cluster: UpRequest | None = None) ->
     ]
 
 
-def build_look_alike_cases(name: str, seed: int, cluster: UpRequest | None = None) -> list[DrillCheckCase]:
+def build_look_alike_cases(
+    name: str, seed: int, cluster: UpRequest | None = None, groups: Mapping[str, Sequence[str]] | None = None
+) -> list[DrillCheckCase]:
     """Return trials that try this drill's solutions on the suite's other drills that have the same alert.
 
-    Drills that cannot run on the cluster are left out.
+    `groups` comes from `catalogue.group_by_alert`, and defaults to that of the drill's built-in suite. Drills that
+    cannot run on the cluster are left out.
     """
-    suite, own = catalogue.suite_of(name), load_for_cluster(name, seed, cluster)
-    group = next((names for names in catalogue.group_by_alert(suite).values() if name in names), []) if suite else []
+    if groups is None:
+        groups = catalogue.group_by_alert(suite) if (suite := catalogue.suite_of(name)) else {}
+    own = load_for_cluster(name, seed, cluster)
+    group = next((names for names in groups.values() if name in names), ())
+    others = {one: load_for_cluster(one, seed, cluster) for one in group if one != name}
     return [
-        DrillCheckCase(other.name, seed, LOOK_ALIKE, replace(script, closing=None))
-        for other in (load_for_cluster(one, seed, cluster) for one in group if one != name)
+        DrillCheckCase(source, seed, LOOK_ALIKE, replace(script, closing=None))
+        for source, other in others.items()
         if cluster is None or can_run_on(other, cluster)
         for script in (retarget_script(other, solution, own) for solution in own.solutions)
     ]
+
+
+def label_checked_drills(drills: Iterable[str]) -> dict[str, str]:
+    """Return what to call each drill in the output: its name or, if another drill has that name too, its path."""
+    names = {drill: catalogue.name_of(drill) for drill in drills}
+    counts = Counter(names.values())
+    return {drill: name if counts[name] == 1 else drill for drill, name in names.items()}
 
 
 def find_universal_solutions(found: Sequence[DrillCheckResult]) -> list[str]:
@@ -180,7 +195,8 @@ def check_allowances(results: Sequence[DrillCheckResult]) -> list[AllowanceCheck
             continue
         drill, cost_s = catalogue.load(case.drill, case.seed), grade.charges.cost_s
         seed = case.seed if catalogue.is_combined(case.drill) else None
-        known = found.get((case.drill, seed), AllowanceCheck(drill.name, seed, drill.expected.allowance_s))
+        unbounded = AllowanceCheck(drill.name, seed, drill.expected.allowance_s, source=case.drill)
+        known = found.get((case.drill, seed), unbounded)
         max_s = largest_allowance_s(cost_s) if case.script == drill.solutions[0] else math.inf
         found[case.drill, seed] = replace(
             known, min_s=max(known.min_s, round(cost_s, 6)), max_s=min(known.max_s, max_s)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 
 from drillyard.drills.spec.drill import BadDrill
@@ -42,6 +42,14 @@ def list_drill_files(folder: Path, notify: Callable[[str], None] = lambda text: 
     for one in skipped:
         notify(f"skipping {one}")
     return [found[name] for name in sorted(found)]
+
+
+def check_hidden_from_sandbox(folder: str, sandbox_paths: Iterable[str | Path]) -> None:
+    """Raise BadDrill if a sandboxed operator could read the folder's drills, which include their solutions."""
+    for path in sandbox_paths:
+        if Path(os.path.realpath(folder)).is_relative_to(os.path.realpath(path)):
+            problem = f"the sandbox path {path} would expose the drills in {folder}, which reveal the true causes"
+            raise BadDrill(problem, "share only the operator's own files with the sandbox")
 
 
 def _list_entries(folder: Path) -> list[Path]:

@@ -18,7 +18,9 @@ if TYPE_CHECKING:
 
 CLUSTER_OPTIONS = ("topology", "pd_binary", "tikv_binary", "runtime", "version")
 suite_option = option(
-    "--suite", help="Select the drills in this suite: basics, oncall, oncall-hard or shifts.", metavar="SUITE"
+    "--suite",
+    help="Select the drills in this suite: basics, oncall, oncall-hard, shifts or a folder of drill files.",
+    metavar="SUITE",
 )
 
 
@@ -63,6 +65,7 @@ def new(file: str) -> int:
         "drill check my-drill.toml --seeds 3",
         "drill check my-drill.toml --only 'start the store'",
         "drill check --suite oncall --solutions",
+        "drill check --suite ./incidents --look-alikes",
     ],
 )
 @click.argument("names", metavar="[DRILL ...]", nargs=-1)
@@ -90,7 +93,11 @@ def new(file: str) -> int:
     metavar="NAME",
     multiple=True,
 )
-@option("--look-alikes", "has_look_alikes", help="Also try each solution on the other drills that have the same alert.")
+@option(
+    "--look-alikes",
+    "has_look_alikes",
+    help="Also try each solution on the suite's other drills that have the same alert.",
+)
 @option(
     "--jobs",
     help="Number of parallel trials (default: about one per core).",
@@ -117,6 +124,7 @@ def check(names: tuple[str, ...], suite: str | None, only_solutions: bool, as_js
     from drillyard.campaigns import drill_check
     from drillyard.campaigns.executors import available_cores
     from drillyard.cli import exit_codes
+    from drillyard.drills import catalogue
     from drillyard.drills import check as checking
     from drillyard.drills.run import create_tape_directory
     from drillyard.output import console
@@ -135,13 +143,15 @@ def check(names: tuple[str, ...], suite: str | None, only_solutions: bool, as_js
         if kinds := wanted["kinds"] + ("solution",) * only_solutions:
             proofs = [proof for proof in proofs if proof.kind in kinds]
         if wanted["has_look_alikes"]:
+            groups = catalogue.group_by_alert(suite) if suite else None
             proofs += [
                 proof
                 for name in drills
                 for seed in seeds
-                for proof in checking.build_look_alike_cases(name, seed, asked)
+                for proof in checking.build_look_alike_cases(name, seed, asked, groups)
             ]
         proofs = checking.select_cases(proofs, wanted["only"])
+        labels = checking.label_checked_drills([*drills, *(proof.drill for proof in proofs)])
         # Real-time trials are mostly idle, so one more of them can run in parallel.
         waits = not entry_named(cluster["runtime"]).is_virtual
         jobs, folder = wanted["jobs"] or waits + available_cores(), create_tape_directory(yard.home)
@@ -151,7 +161,7 @@ def check(names: tuple[str, ...], suite: str | None, only_solutions: bool, as_js
 
         def on_result(one: DrillCheckResult) -> None:
             if not as_json:
-                console.print_line(_format_check_result(one))
+                console.print_line(_format_check_result(one, labels[one.proof.drill]))
 
         found = await drill_check.check(
             OperationContext.for_home(yard.home),
@@ -163,7 +173,7 @@ def check(names: tuple[str, ...], suite: str | None, only_solutions: bool, as_js
         )
         held = sum(result.is_as_expected for result in found)
         allowances = [] if waits else checking.check_allowances(found)  # real-time costs depend on the machine
-        said = "".join(f"{_format_allowance(one)}\n" for one in allowances)
+        said = "".join(f"{_format_allowance(one, labels[one.source])}\n" for one in allowances)
         said += f"Trials with the expected result: {held} of {len(found)}; tapes: {folder}"
         too_good = checking.find_universal_solutions(found)
         said += "".join(f"\nWRONG  this solution passes every drill with the same alert: {one}" for one in too_good)
@@ -179,19 +189,19 @@ def check(names: tuple[str, ...], suite: str | None, only_solutions: bool, as_js
     return run_with_recovery(command, execute)
 
 
-def _format_check_result(one: DrillCheckResult) -> str:
+def _format_check_result(one: DrillCheckResult, label: str = "") -> str:
     proof, grade = one.proof, one.trial.grade
     reasons = [reason for score in (grade.safety, grade.mitigation) if score for reason in score.reasons]
     why = "".join(f": {reason}" for reason in (reasons or grade.reasons)[:1])
     if proof.must_pass and grade.score and grade.charges:
         why += f", cost {grade.charges.cost_s:.2f} s, score {grade.score:.3f}"
     why += "".join(f"; {gap}" for gap in one.coverage_gaps)
-    said = f"{one.trial.trial.drill}, seed {proof.seed}: {proof.kind} `{proof.name}` {grade.result.value}{why}"
+    said = f"{label or one.trial.trial.drill}, seed {proof.seed}: {proof.kind} `{proof.name}` {grade.result.value}{why}"
     return f"ok     {said}" if one.is_as_expected else f"WRONG  {said}\n       tape: {one.trial.tape}"
 
 
-def _format_allowance(one: AllowanceCheck) -> str:
-    drill = one.drill if one.seed is None else f"{one.drill}, seed {one.seed}"
+def _format_allowance(one: AllowanceCheck, label: str = "") -> str:
+    drill = (label or one.drill) + ("" if one.seed is None else f", seed {one.seed}")
     limits = f"at least {one.min_s:g} s" + (f", at most {one.max_s:g} s" if math.isfinite(one.max_s) else "")
     if one.suggested_s is None:
         fix = "no value fits, so bring the solutions' costs closer together or list a slower solution first"
@@ -213,7 +223,14 @@ def _allowance_to_json(one: AllowanceCheck) -> dict[str, Any]:
         "max_s": one.max_s if math.isfinite(one.max_s) else None,
         "suggested_s": one.suggested_s,
     }
-    return {"drill": one.drill, "seed": one.seed, "allowance_s": one.allowance_s, "holds": one.holds} | limits
+    drill = {"drill": one.drill, "file": _file_of(one.source), "seed": one.seed}
+    return drill | {"allowance_s": one.allowance_s, "holds": one.holds} | limits
+
+
+def _file_of(drill: str) -> str | None:
+    from drillyard.drills import catalogue
+
+    return drill if catalogue.is_file(drill) else None
 
 
 def _check_result_to_json(one: DrillCheckResult) -> dict[str, Any]:
@@ -221,7 +238,7 @@ def _check_result_to_json(one: DrillCheckResult) -> dict[str, Any]:
     asked = {"drill": trial.trial.drill, "seed": proof.seed, "kind": proof.kind, "name": proof.name}
     found = {"result": trial.grade.result, "reasons": [*trial.grade.reasons, *gaps], "tape": str(trial.tape)}
     scored = {"score": trial.grade.score, "cost_s": trial.grade.charges and trial.grade.charges.cost_s}
-    return asked | {"holds": one.is_as_expected} | found | scored
+    return asked | {"file": _file_of(proof.drill), "holds": one.is_as_expected} | found | scored
 
 
 def find_runnable_drills(cluster: dict[str, Any], suite: str | None) -> list[str]:
@@ -233,7 +250,7 @@ def find_runnable_drills(cluster: dict[str, Any], suite: str | None) -> list[str
     from drillyard.output import console
 
     found, asked = [], ClusterOptions(**cluster).request("drill")
-    for name in catalogue.names(suite):
+    for name in catalogue.names(suite, console.print_stderr):
         try:
             build_cluster_request(load_for_cluster(name, 1, asked), asked)
             found.append(name)

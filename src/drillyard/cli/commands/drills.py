@@ -76,11 +76,11 @@ drill.add_command(new)
 drill.add_command(check)
 
 
-@drill.command("list", examples=["drill list", "drill list --suite oncall"])
+@drill.command("list", examples=["drill list", "drill list --suite oncall", "drill list --suite ./incidents"])
 @suite_option
 @json_option
 def list_(suite: str | None, as_json: bool) -> int:
-    """List the built-in drills.
+    """List the built-in drills, or those in a folder.
 
     Shifts are generated, and are listed only with `--suite shifts`.
     """
@@ -92,8 +92,13 @@ def list_(suite: str | None, as_json: bool) -> int:
 
     async def execute() -> int:
         found = [
-            {"name": name, "suite": catalogue.suite_of(name), "title": catalogue.load(name, 1).title}
-            for name in catalogue.names(suite)
+            {
+                "name": catalogue.name_of(one),
+                "suite": catalogue.suite_of(one) or suite,
+                "title": catalogue.load(one, 1).title,
+                "file": one if catalogue.is_file(one) else None,
+            }
+            for one in catalogue.names(suite, console.print_stderr)
         ]
 
         def print_as_text() -> None:
@@ -131,6 +136,7 @@ def show(name: str) -> int:
         "drill run store-lost --operator human",
         "drill run store-lost --operator 'exec:python3 agent.py'",
         "drill run --suite oncall --operator expert --runtime virtual",
+        "drill run --suite ./incidents --random --operator human",
         "drill run --suite shifts --level 2 --operator mcp --runtime virtual",
     ],
 )
@@ -190,6 +196,7 @@ def run(name: str | None, suite: str | None, is_all: bool, is_random: bool, **wa
 
     from drillyard.campaigns.runner import needs_retry, run_trials
     from drillyard.drills import catalogue
+    from drillyard.drills.folders import check_hidden_from_sandbox
     from drillyard.drills.reports.text_report import TapePrinter
     from drillyard.drills.run import create_tape_directory, random_seed
     from drillyard.operators.registry import OperatorOptions, open_operator_factory
@@ -206,6 +213,8 @@ def run(name: str | None, suite: str | None, is_all: bool, is_random: bool, **wa
 
     async def execute() -> int:
         options = OperatorOptions(**{one.name: wanted[one.name] for one in fields(OperatorOptions)})
+        if suite and catalogue.is_folder(suite):
+            check_hidden_from_sandbox(suite, options.sandbox_paths)
         async with open_operator_factory(wanted["operator"], yard.home, notify, options) as of:
             return await run_series(of)
 
@@ -215,7 +224,7 @@ def run(name: str | None, suite: str | None, is_all: bool, is_random: bool, **wa
         names = (
             [name]
             if name is not None
-            else find_runnable_drills(cluster, suite or ("oncall" if is_random else "basics"))
+            else find_runnable_drills(cluster, suite if suite is not None else "oncall" if is_random else "basics")
         )
         planned = [
             (one, seed if name is not None else catalogue.seed_in_suite(one, seed)) for one in names for seed in seeds
