@@ -14,7 +14,7 @@ from drillyard import __version__
 from drillyard.campaigns.executors import TrialPool
 from drillyard.campaigns.folder import CampaignFolder, TrialAttempt
 from drillyard.campaigns.process import TrialLost
-from drillyard.campaigns.records import RESULT, CampaignPlan, TrialJob, TrialKey, TrialResult
+from drillyard.campaigns.records import FOLDER_SUITE, RESULT, CampaignPlan, TrialJob, TrialKey, TrialResult
 from drillyard.campaigns.reports.text_report import escape_unprintable, format_crash
 from drillyard.campaigns.runner import needs_retry, run_trials
 from drillyard.campaigns.trial import void_result
@@ -47,7 +47,9 @@ def describe_incompatibility(one: TrialResult, other: TrialResult) -> str:
     if one.version != other.version:
         return "a different version of drillyard"
     if one.key.drill == other.key.drill and (one.suite, one.drill_hash) != (other.suite, other.drill_hash):
-        return f"a different version of the drill {one.key.drill}"
+        if one.drill_hash == other.drill_hash and FOLDER_SUITE in (one.suite, other.suite):
+            return f"different seeds for the drill {one.key.drill}, because only one campaign has its folder as `suite`"
+        return f"a different version of the drill {one.key.drill}, or another drill with that name"
     if one.key.operator == other.key.operator and one.operator_hash != other.operator_hash:
         return f"a different command or program for the operator {short_repr(one.key.operator)}"
     return ""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import secrets
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import chdir
 from pathlib import Path
 from typing import Annotated
@@ -14,14 +14,21 @@ from msgspec import Meta, Struct
 
 from drillyard.campaigns.program_files import hash_program_files
 from drillyard.campaigns.records import MAX_TRIALS, CampaignPlan, CampaignSettings, PlannedDrill, PlannedOperator
-from drillyard.campaigns.trial import build_trial_options, build_up_request, create_planned_operator, operator_options
+from drillyard.campaigns.trial import (
+    build_trial_options,
+    build_up_request,
+    create_planned_operator,
+    operator_options,
+    plan_drill,
+)
 from drillyard.drills import catalogue
+from drillyard.drills.folders import check_hidden_from_sandbox
 from drillyard.drills.run import build_cluster_request, load_for_cluster
 from drillyard.drills.trial import virtual_time
 from drillyard.drills.trial.options import check_time_limit
 from drillyard.errors import Misuse
 from drillyard.html.redaction import redact
-from drillyard.inputs.documents import parse_toml, replace_surrogates
+from drillyard.inputs.documents import parse_toml
 from drillyard.inputs.files import read_text
 from drillyard.inputs.limits import MAX_TABLES, BadInput, short_repr
 from drillyard.inputs.quantities import parse_timeout
@@ -76,7 +83,8 @@ def read_campaign_file(path: Path, notify: Callable[[str], None] = lambda text: 
         operators = tuple(_plan_operator(operator, path.parent) for operator in file.operators)
         _check_unique("label", (operator.label for operator in operators), "give each operator a unique `label`")
         drills = tuple(_plan_drills(file, terms, path.parent, notify))
-        _check_unique("drill", (drill.name for drill in drills), "list each drill only once")
+        fix = "list each drill only once, and rename a file that has the name of another drill"
+        _check_unique("drill", (drill.name for drill in drills), fix)
         plan = CampaignPlan(terms=terms, operators=operators, drills=drills, seed=file.seed, trials=file.trials)
         if plan.trial_count > MAX_TRIALS:
             problem = f"{plan.trial_count:,} trials exceed the limit of {MAX_TRIALS:,}"
@@ -162,14 +170,18 @@ def _plan_drills(
 ) -> list[PlannedDrill]:
     if file.suite is None and file.drills is None:
         raise BadInput("neither `suite` nor `drills` is set", 'add suite = "basics"')
-    found, in_suite = [], catalogue.names(file.suite)
+    suite = None if file.suite is None else catalogue.resolve_suite(file.suite, directory)
+    folder = suite if suite and suite not in catalogue.SUITES else ""
+    if folder:
+        tables = [operator for operator in file.operators if isinstance(operator, OperatorTable)]
+        check_hidden_from_sandbox(folder, (directory / path for table in tables for path in table.sandbox_paths))
+    found, in_suite = [], catalogue.names(suite, notify)
     cluster = build_up_request(terms, "campaign")
-    for given in file.drills or in_suite:
-        name = str(directory / given) if catalogue.is_file(given) else given
+    for name in [_find_drill(given, folder, in_suite, directory) for given in file.drills or ()] or in_suite:
         drill = load_for_cluster(name, file.seed, cluster)
         check_time_limit(drill, terms.time_limit_s)
-        if file.suite and not catalogue.is_file(given) and given not in in_suite:
-            raise BadInput(f"the drill {given} is not in the suite {file.suite}", "remove the `suite` setting")
+        if suite and not catalogue.is_file(name) and name not in in_suite:
+            raise BadInput(f"the drill {name} is not in the suite {suite}", "remove the `suite` setting")
         try:
             build_cluster_request(drill, cluster)
         except Misuse as refused:
@@ -177,12 +189,16 @@ def _plan_drills(
                 raise BadInput(f"the drill {drill.name} cannot run: {refused.problem}", refused.fix) from refused
             notify(f"skipping {name}: {refused.problem}")
             continue
-        text = replace_surrogates(catalogue.read_source(name)) if catalogue.is_file(given) else ""
-        suite, hash_, is_combined = catalogue.version_of(name), catalogue.hash_of(name), catalogue.is_combined(name)
-        found.append(PlannedDrill(name=drill.name, suite=suite, hash=hash_, text=text, is_combined=is_combined))
+        found.append(plan_drill(name, is_in_folder=bool(folder) and Path(name).parent.samefile(folder)))
     if not found:
         raise BadInput("none of the drills can run on this kind of cluster", "choose another `runtime`")
     return found
+
+
+def _find_drill(given: str, folder: str, in_suite: Sequence[str], directory: Path) -> str:
+    if catalogue.is_file(given):
+        return str(directory / given)
+    return catalogue.select(given, in_suite, folder) if folder else given
 
 
 def _check_unique(what: str, names: Iterable[str], fix: str) -> None:

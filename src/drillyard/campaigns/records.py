@@ -13,6 +13,7 @@ from drillyard.model.transcript import CAMPAIGN_OUTPUT, CAMPAIGN_TAPE
 
 FORMAT = 1
 MAX_TRIALS = 100_000
+FOLDER_SUITE = "own folder"  # not the folder's path, so that a campaign can be resumed and merged from any checkout
 MAX_ATTEMPTS = 3  # maximum attempts for a trial that keeps coming out void (invalid)
 # the files stored for each attempt
 RESULT, TAPE, PAGE, OUTPUT, TRANSCRIPT = "result.json", CAMPAIGN_TAPE, "page.html", CAMPAIGN_OUTPUT, "tape.transcript"
@@ -47,10 +48,11 @@ class PlannedOperator(CampaignRecord, frozen=True):
 
 class PlannedDrill(CampaignRecord, frozen=True):
     name: str
-    suite: str  # suite name and version; empty for a custom drill file
+    suite: str  # suite name and version; FOLDER_SUITE for a folder's drill; empty for any other custom drill file
     hash: str
     text: str = ""  # contents of a custom drill file
     is_combined: bool = False
+    parts: tuple[tuple[str, str], ...] = ()  # if it combines a folder, the name and text of each drill that it can pick
 
 
 class TrialKey(CampaignRecord, frozen=True):

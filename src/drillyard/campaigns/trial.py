@@ -27,6 +27,7 @@ from drillyard import __version__
 from drillyard.access import OperationContext
 from drillyard.campaigns.program_files import check_program_files
 from drillyard.campaigns.records import (
+    FOLDER_SUITE,
     OUTPUT,
     PAGE,
     RESULT,
@@ -99,9 +100,25 @@ def hash_operator(operator: PlannedOperator) -> str:
     return sha256(json.encode(structs.replace(operator, label=""))).hexdigest()[:12]
 
 
+def plan_drill(drill: str, *, is_in_folder: bool = False) -> PlannedDrill:
+    """Describe a drill so that a worker can run it without the user's files."""
+    source = catalogue.snapshot(drill)
+    planned = PlannedDrill(
+        name=catalogue.name_of(source),
+        suite=FOLDER_SUITE if is_in_folder else catalogue.version_of(source),
+        hash=catalogue.hash_of(source),
+        is_combined=catalogue.is_combined(source),
+    )
+    return planned if isinstance(source, str) else structs.replace(planned, text=source.text, parts=source.parts)
+
+
+def drill_source(drill: PlannedDrill) -> catalogue.DrillSource:
+    return catalogue.DrillCopy(drill.name, drill.text, drill.parts) if drill.text else drill.name
+
+
 def trial_seed(drill: PlannedDrill, round_: int) -> int:
     """Return the drill's seed for this round, derived in the same way as by `drill run --suite`."""
-    return catalogue.seed_in_suite(drill.name, round_) if drill.suite else round_
+    return catalogue.seed_in_suite(drill_source(drill), round_) if drill.suite else round_
 
 
 def void_result(job: TrialJob, reason: str) -> TrialResult:
@@ -126,7 +143,7 @@ async def run_attempt(job: TrialJob, operator: Operator | None = None) -> dict[s
 
     This changes the working directory and environment variables of the current process.
     """
-    if job.version != __version__ or (job.drill.suite and catalogue.hash_of(job.drill.name) != job.drill.hash):
+    if job.version != __version__ or catalogue.hash_of(drill_source(job.drill)) != job.drill.hash:
         problem = (
             f"the worker has a different release of drillyard ({__version__}) than the one that planned the campaign "
             f"({job.version})"
@@ -149,7 +166,7 @@ async def _run_in_own_home(job: TrialJob, operator: Operator | None, shared: Pat
         if job.terms.runtime == VIRTUAL.name and (in_memory := memory_files.private_directory()):
             (home / VIRTUAL.name).symlink_to(in_memory)
         order = run.TrialRequest(
-            _prepare_drill(home, job.drill),
+            drill_source(job.drill),
             operator or create_planned_operator(job.operator, seed, shared),
             seed,
             build_up_request(job.terms, f"trial-{secrets.token_hex(4)}"),
@@ -159,14 +176,6 @@ async def _run_in_own_home(job: TrialJob, operator: Operator | None, shared: Pat
         if trial.grade.result is GradeResult.VOID and not trial.grade.is_unavailable:
             check_space_for_trials(shared)
         return _build_result_files(job, order.operator, trial, CLOCK.monotonic() - began)
-
-
-def _prepare_drill(home: Path, drill: PlannedDrill) -> str:
-    if drill.suite:
-        return drill.name
-    path = home / f"{Path(drill.name).name}.toml"
-    path.write_text(drill.text, encoding="utf-8")
-    return str(path)
 
 
 def _build_result_files(job: TrialJob, operator: Operator, trial: run.GradedTrial, wall_s: float) -> dict[str, str]:

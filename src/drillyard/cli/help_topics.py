@@ -58,7 +58,8 @@ CAMPAIGN_FILE = HelpSection(
     "FILE is TOML. It accepts the operators of `drill run`, except human and mcp. Paths are relative to the file. "
     "You can also set seed, grade, time_limit, calls, version, pd_binary and tikv_binary, as in `drill run`.",
     code="""\
-suite = "basics"      # or: drills = ["store-lost", "my-drill.toml"]
+suite = "basics"      # or a folder of drill files, such as "incidents/"
+# drills = ["store-lost", "my-drill.toml"]   # instead of a whole suite
 trials = 3            # per operator and drill
 runtime = "virtual"   # simulated time (the default); or local, compose
 operators = [
