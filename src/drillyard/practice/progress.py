@@ -28,7 +28,7 @@ class _ProgressFile(Struct):
 
 
 def read_progress(home: Path) -> dict[str, BestPass]:
-    """Return the best pass of each drill. Raises BadInput if the file is damaged or from a later version."""
+    """Return each drill's best pass by its progress key. Raises BadInput if the file is damaged or too new."""
     path, fix = home / FILE, "repair the file, or move it away to start again"
     if not path.exists():
         return {}

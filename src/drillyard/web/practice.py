@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
-from dataclasses import asdict, replace
+from contextlib import contextmanager, suppress
+from dataclasses import replace
 from pathlib import Path
 from random import SystemRandom
 from tempfile import TemporaryDirectory
@@ -24,7 +24,7 @@ from drillyard.operators.session import OperatorSession
 from drillyard.practice import pacing
 from drillyard.practice.hints import hints_for
 from drillyard.practice.progress import BestPass, read_progress, record_pass
-from drillyard.practice.selection import GROUPS, GUIDED_DRILL, Choice, exercises, pick_drill
+from drillyard.practice.selection import GUIDED_DRILL, Choice, exercises, group_titles, pick_drill, progress_key
 from drillyard.web.dashboard import controls_for, describe_result, serve_during
 from drillyard.web.document import render_dashboard
 from drillyard.web.feed import StateFeed
@@ -38,8 +38,11 @@ RETRY_S = 3.0
 class Practice:
     """Publishes the `practice` section of the dashboard state, and handles the requests of its buttons."""
 
-    def __init__(self, yard: Yard, name: str, time_limit_s: float, notify: Callable[[str], object]) -> None:
+    def __init__(
+        self, yard: Yard, name: str, time_limit_s: float, notify: Callable[[str], object], suite: str | None = None
+    ) -> None:
         self._yard, self._name, self._time_limit_s, self._notify = yard, name, time_limit_s, notify
+        self._suite, self._exercises = suite, exercises(suite)
         self._feed = StateFeed()
         self._backend = DashboardBackend(render_dashboard(name), self._feed.stream, practice=self._handle)
         self._status: dict[str, Any] = {"round": 0, "is_running": False}
@@ -81,8 +84,10 @@ class Practice:
         if self._status["is_running"]:
             raise Misuse("a drill is already running")
         passed = read_progress(self._yard.home)
-        is_guided |= choice == Choice() and not passed and not self._drill
-        self._drill = GUIDED_DRILL if is_guided else pick_drill(choice, passed, self._drill, SystemRandom())
+        is_guided |= choice == Choice() and self._suite is None and not passed and not self._drill
+        self._drill = (
+            GUIDED_DRILL if is_guided else pick_drill(choice, passed, self._drill, SystemRandom(), self._suite)
+        )
         self._requested.put_nowait(
             (self._drill, pacing.suitable_seed(self._drill, random_seed() if seed is None else seed))
         )
@@ -103,19 +108,26 @@ class Practice:
             else:
                 result = describe_result(trial)
                 self._save(drill, trial)
-            passed = read_progress(self._yard.home)
-            drills = [
-                asdict(one) | ({"score": best.score, "hints": best.hints} if (best := passed.get(one.name)) else {})
-                for one in exercises()
-            ]
-            self._publish(is_running=False, groups=GROUPS, drills=drills)
+            with suppress(Misuse):  # a file that is being edited is reported when the next drill is picked
+                self._exercises = exercises(self._suite)
+            self._publish(is_running=False, groups=group_titles(self._exercises), drills=self._describe_drills())
             self._feed.publish({"result": result})
+
+    def _describe_drills(self) -> list[dict[str, Any]]:
+        passed = read_progress(self._yard.home)
+        return [
+            {"name": one.name, "group": one.group, "difficulty": one.difficulty}
+            | ({"score": best.score, "hints": best.hints} if (best := passed.get(one.progress_key)) else {})
+            for one in self._exercises
+        ]
 
     def _save(self, drill: str, trial: GradedTrial) -> None:
         self._notify(f"{trial.trial.drill}: {trial.grade.result}; tape: {trial.tape}")
         if trial.grade.result is GradeResult.PASSED:
             hints = len(events_of_type(trial.events, HintEvent))
-            record_pass(self._yard.home, drill, BestPass(trial.grade.score or 0.0, hints))
+            record_pass(
+                self._yard.home, progress_key(drill, trial.trial.drill_hash), BestPass(trial.grade.score or 0.0, hints)
+            )
 
     async def _run_trial(self, drill: str, seed: int) -> GradedTrial:
         loaded = catalogue.load(drill, seed)

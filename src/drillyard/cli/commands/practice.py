@@ -13,8 +13,12 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
-@click.command(cls=DocumentedCommand, examples=["practice", "practice --group slow-requests", "practice --list"])
+@click.command(
+    cls=DocumentedCommand,
+    examples=["practice", "practice --group slow-requests", "practice --suite ./incidents", "practice --list"],
+)
 @click.argument("drill", metavar="[DRILL]", default="")
+@option("--suite", help="Pick drills from this built-in suite or folder of drill files.", metavar="SUITE")
 @option("--group", help="Pick drills from this group. --list shows the groups.", metavar="GROUP", default="")
 @option("--difficulty", help="Pick drills of this difficulty.", metavar="easy|medium|hard", default="")
 @option("--guided", help="Start with the guided drill, even if you have passed drills before.")
@@ -32,6 +36,7 @@ def practice(drill: str, group: str, difficulty: str, guided: bool, **wanted: An
     """
     if bool(drill) + bool(group or difficulty) + guided > 1:
         raise click.UsageError("choose one of: DRILL, --guided, or --group and --difficulty")
+    from drillyard.drills import catalogue
     from drillyard.output import console
     from drillyard.practice.selection import Choice
 
@@ -45,12 +50,13 @@ def practice(drill: str, group: str, difficulty: str, guided: bool, **wanted: An
             _open_browser(address)
 
     async def execute() -> int:
+        catalogue.names(wanted["suite"], console.print_stderr)  # reports the files that are skipped
         if wanted["is_list"]:
-            _print_progress(yard.home)
+            _print_progress(yard.home, wanted["suite"])
             return 0
         from drillyard.web.practice import Practice
 
-        rounds = Practice(yard, wanted["name"], wanted["time_limit_s"], console.print_line)
+        rounds = Practice(yard, wanted["name"], wanted["time_limit_s"], console.print_line, wanted["suite"])
         await rounds.serve(Choice(drill, group, difficulty), wanted["seed"], wanted["port"], on_ready, is_guided=guided)
         return 0
 
@@ -70,17 +76,18 @@ def _open_browser(address: str) -> None:
     )
 
 
-def _print_progress(home: Path) -> None:
+def _print_progress(home: Path, suite: str | None) -> None:
     from drillyard.model.plurals import format_count
     from drillyard.output import console
     from drillyard.practice.progress import read_progress
-    from drillyard.practice.selection import GROUPS, exercises
+    from drillyard.practice.selection import exercises, group_titles
 
     passed = read_progress(home)
-    for group, title in GROUPS.items():
+    drills = exercises(suite)
+    for group, title in group_titles(drills).items():
         console.print_line(f"{group}: {title}")
-        for one in exercises():
+        for one in drills:
             if one.group == group:
-                best = passed.get(one.name)
+                best = passed.get(one.progress_key)
                 result = f"passed, score {best.score:.2f}, {format_count(best.hints, 'hint')}" if best else ""
                 console.print_line(f"  {one.name:<20} {one.difficulty:<7} {result}".rstrip())
