@@ -10,8 +10,10 @@ from __future__ import annotations
 
 import asyncio
 import json
+import logging
 from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack
+from hashlib import sha256
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
@@ -37,6 +39,7 @@ from drillyard.campaigns.records import (
     TrialJob,
     TrialResult,
 )
+from drillyard.campaigns.trial import drill_source, plan_drill
 from drillyard.clients.calls import CallFailed
 from drillyard.clients.http import HttpClient
 from drillyard.drills import catalogue
@@ -58,8 +61,11 @@ SHIFTS = catalogue.GENERATED_SUITES["shifts"]
 MAX_IDLE = 3  # stop after this many consecutive replies without a tool call
 ANSWER_S = 1200.0
 SAMPLE = "drillyard:sample"  # key under which Inspect's store holds the sample's UUID
+DRILL_COPY = "drill_copy"  # key under which a sample's metadata holds a user's drill
 OVER = "the trial is over"
 CONTINUE_PROMPT = "Continue using the tools, or submit your resolution."
+
+_logger = logging.getLogger(__name__)
 
 
 class _Trial:
@@ -150,18 +156,25 @@ def shifts(
     return _build_task(SHIFTS.name, () if level is None else SHIFTS.drill_at(level), seed, trials, reward)
 
 
+@task(name="folder")
+def folder(
+    path: str = "", drills: str | Sequence[str] = (), seed: int = 1, trials: int = 1, reward: str = PASS_REWARD
+) -> Task:
+    """Your own suite: the drill files in the folder `path`."""
+    if not path:
+        raise Misuse("the task needs a folder of drill files", "add -T path=./incidents")
+    return _build_task(f"{path}/", drills, seed, trials, reward)
+
+
 def _build_task(suite: str, drills: str | Sequence[str], seed: int, trials: int, reward: str) -> Task:
-    names = ([drills] if isinstance(drills, str) else drills) or catalogue.names(suite)
-    if unknown := [name for name in names if name not in catalogue.names(suite)]:
-        raise Misuse(f"there is no drill {unknown[0]!r} in {suite}", f"see `drillyard drill list --suite {suite}`")
+    in_suite, is_folder = catalogue.names(suite, _logger.warning), suite not in catalogue.SUITES
+    wanted = drills if isinstance(drills, list | tuple) else [drills]  # Inspect parses a name such as 2031 as a number
+    sources = [catalogue.select(str(name), in_suite, suite) for name in wanted] or in_suite
     if not isinstance(seed, int) or not isinstance(trials, int) or seed < 0 or trials < 1:
         raise Misuse("seed and trials must be whole numbers", "use a seed of at least 0 and at least 1 trial")
-    samples = [
-        Sample("You are on call.", id=f"{name}-{round_}", metadata={"drill": name, "round": round_})
-        for round_ in range(seed, seed + trials)
-        for name in dict.fromkeys(names)
-    ]
-    limits = (trial_rules_for(catalogue.load(name, seed).expected).harness_defaults.max_messages for name in names)
+    planned = [plan_drill(source, is_in_folder=is_folder) for source in dict.fromkeys(sources)]
+    samples = [_build_sample(drill, round_) for round_ in range(seed, seed + trials) for drill in planned]
+    limits = (trial_rules_for(catalogue.load(one, seed).expected).harness_defaults.max_messages for one in sources)
     return Task(
         samples,
         setup=start_trial(),
@@ -169,8 +182,23 @@ def _build_task(suite: str, drills: str | Sequence[str], seed: int, trials: int,
         scorer=[grade(reward), details()],
         cleanup=_end_trial,
         message_limit=max(limits),
-        version=catalogue.VERSIONS[suite],
+        version=_hash_folder(in_suite) if is_folder else catalogue.VERSIONS[suite],
     )
+
+
+def _hash_folder(drills: Sequence[str]) -> str:
+    contents = " ".join(f"{catalogue.name_of(drill)}@{catalogue.hash_of(drill)}" for drill in drills)
+    return sha256(contents.encode()).hexdigest()[:12]
+
+
+def _build_sample(drill: PlannedDrill, round_: int) -> Sample:
+    """Return a sample. For a user's drill, it holds the drill's text, and its ID has the drill's hash.
+
+    When Inspect retries an evaluation, it reuses the finished samples that have the same IDs.
+    """
+    name = f"{drill.name}@{drill.hash}" if drill.text else drill.name
+    copy = {DRILL_COPY: msgspec.to_builtins(drill)} if drill.text else {}
+    return Sample("You are on call.", id=f"{name}-{round_}", metadata={"drill": drill.name, "round": round_, **copy})
 
 
 @solver
@@ -178,15 +206,16 @@ def start_trial() -> Solver:
     """Return a solver that starts the sample's trial and gives the model its instructions and tools."""
 
     async def solve(state: TaskState, generate: Generate) -> TaskState:
-        name = state.metadata["drill"]
+        copy = state.metadata.get(DRILL_COPY)
+        drill = msgspec.convert(copy, PlannedDrill) if copy else plan_drill(state.metadata["drill"])
         job = TrialJob(
             version=__version__,
             terms=CampaignSettings(runtime=VIRTUAL.name),
             operator=PlannedOperator(label=str(state.model), run=process.SERVED),
-            drill=PlannedDrill(name=name, suite=catalogue.version_of(name), hash=catalogue.hash_of(name)),
+            drill=drill,
             round=state.metadata["round"],
         )
-        trial = _trials[state.uuid] = _Trial(catalogue.load(name, job.round))
+        trial = _trials[state.uuid] = _Trial(catalogue.load(drill_source(drill), job.round))
         state.store.set(SAMPLE, state.uuid)
         trial.process = await trial.stack.enter_async_context(process.start_trial_process(job))
         trial.address = await trial.process.wait_for_address()

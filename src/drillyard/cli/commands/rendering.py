@@ -189,9 +189,9 @@ def render_agent(example: str) -> int:
     return _print_rendered(lambda: read_example_agent(example))
 
 
-@render.command("harbor", examples=["render harbor --suite oncall --trials 3"])
+@render.command("harbor", examples=["render harbor --suite oncall --trials 3", "render harbor --suite ./incidents"])
 @click.argument("drills", metavar="[DRILL ...]", nargs=-1)
-@option("--suite", help="Export the drills in this suite (default: oncall).", metavar="SUITE")
+@option("--suite", help="Export the drills in this suite or folder (default: oncall).", metavar="SUITE")
 @option("--output", "-o", default="harbor", metavar="DIR", help="Output directory. Must not contain an earlier export.")
 @option(
     "--seed",
@@ -232,7 +232,8 @@ def render_harbor(
     folder, image = Path(output), options["image"] or tasks.IMAGE
 
     def write() -> int:
-        names, rounds = drills or catalogue.names(suite or "oncall"), range(seed, seed + trials)
+        names = drills or catalogue.names("oncall" if suite is None else suite, console.print_stderr)
+        rounds = range(seed, seed + trials)
         files = tasks.task_files(names, rounds, image, options["agent_image"] or tasks.AGENT_IMAGE, options["reward"])
         for place in (folder / "tasks", folder / "image"):
             if os.path.lexists(place):

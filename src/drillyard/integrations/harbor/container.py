@@ -24,6 +24,7 @@ from drillyard.drills.reports.text_report import grade_lines
 from drillyard.drills.rulesets.contract.trials import Solver, trial_rules_for
 from drillyard.drills.run import TrialRequest, grade_tape, run_drill
 from drillyard.drills.trial.tape_file import LiveTape
+from drillyard.integrations.harbor.drill_argument import decode_drill
 from drillyard.integrations.metrics import PASS_REWARD, SCORE_REWARD, trial_metrics
 from drillyard.operators.registry import PROGRAM_START_S, Operator
 from drillyard.operators.session import OperatorSession
@@ -52,7 +53,7 @@ class HarborTrial:
         self._tools: SessionTools | None = None
         self._solver: Solver
 
-    async def serve(self, drill: str, seed: int, secret: str) -> None:
+    async def serve(self, drill: catalogue.DrillSource, seed: int, secret: str) -> None:
         """Run the trial and serve its session.
 
         Never returns, because Harbor collects the tape from a running container.
@@ -115,7 +116,8 @@ def _grade_trial(choice: str) -> None:
 
 def main(words: list[str]) -> None:
     match words:
-        case ["serve", drill, seed, hash_, secret]:
+        case ["serve", argument, seed, hash_, secret]:
+            drill = decode_drill(argument)
             if catalogue.hash_of(drill) != hash_:
                 sys.exit(
                     "this image has another version of the drill; build the image that was generated with the tasks"

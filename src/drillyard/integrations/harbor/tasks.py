@@ -21,6 +21,7 @@ from drillyard.drills.trial.options import TrialOptions, apply_trial_options, bu
 from drillyard.errors import Misuse
 from drillyard.inputs.limits import short_repr
 from drillyard.integrations.harbor import container
+from drillyard.integrations.harbor.drill_argument import encode_drill
 from drillyard.integrations.metrics import PASS_REWARD, SCORE_REWARD
 from drillyard.operators.session import OperatorSession
 from drillyard.operators.toolset import Toolset
@@ -106,26 +107,31 @@ def task_files(
         if not re.fullmatch(r"\w[\w./:@-]*", name, re.ASCII):
             raise Misuse(f"{short_repr(name)} is not a valid image name", "use the form NAME:TAG")
     files: dict[str, str] = {}
-    for name in drills:
-        if catalogue.is_file(name):
-            raise Misuse(
-                f"{name} is a file, but Harbor tasks support only built-in drills", "see `drillyard drill list`"
-            )
+    for source in map(catalogue.snapshot, drills):
         for round_ in rounds:
-            seed = catalogue.seed_in_suite(name, round_)
-            folder = f"{catalogue.suite_of(name)}-{sha256(f'{name} {seed}'.encode()).hexdigest()[:10]}"
-            files |= {f"{folder}/{path}": text for path, text in _render_task(name, seed, image, agent_image, reward)}
+            seed = catalogue.seed_in_suite(source, round_)
+            folder = _task_name(source, seed)
+            files |= {f"{folder}/{path}": text for path, text in _render_task(source, seed, image, agent_image, reward)}
     return files
 
 
-def _render_task(name: str, seed: int, image: str, agent_image: str, reward: str | None) -> Iterator[tuple[str, str]]:
-    drill = apply_trial_options(catalogue.load(name, seed), container.HarborTrial().operator, TrialOptions())
-    secret, hash_ = secrets.token_hex(16), catalogue.hash_of(name)
+def _task_name(source: catalogue.DrillSource, seed: int) -> str:
+    """Return a name that hides the drill, and differs between drills that have the same name."""
+    drill = source if isinstance(source, str) else f"{source.name} {catalogue.hash_of(source)}"
+    return f"{catalogue.suite_of(source) or 'custom'}-{sha256(f'{drill} {seed}'.encode()).hexdigest()[:10]}"
+
+
+def _render_task(
+    source: catalogue.DrillSource, seed: int, image: str, agent_image: str, reward: str | None
+) -> Iterator[tuple[str, str]]:
+    drill = apply_trial_options(catalogue.load(source, seed), container.HarborTrial().operator, TrialOptions())
+    secret, hash_ = secrets.token_hex(16), catalogue.hash_of(source)
     rules = trial_rules_for(drill.expected)
     reward = reward or (SCORE_REWARD if rules.harness_defaults.gives_partial_credit else PASS_REWARD)
     task = build_session_terms(drill, Path(), is_virtual=True).task
     yield "instruction.md", f"{task}\n\n{_describe_api(rules.toolset)}"
-    about = {"drill": json.dumps(name), "seed": seed, "suite": json.dumps(catalogue.version_of(name)), "hash": hash_}
+    name = json.dumps(drill.name, ensure_ascii=False)  # TOML has no escapes for surrogate pairs
+    about = {"drill": name, "seed": seed, "suite": json.dumps(catalogue.version_of(source)), "hash": hash_}
     places = {
         "tape": container.TAPE,
         "reward_variable": container.REWARD_VARIABLE,
@@ -134,7 +140,7 @@ def _render_task(name: str, seed: int, image: str, agent_image: str, reward: str
         "end_s": container.END_TIMEOUT_S,
     }
     yield "task.toml", _TASK_TEMPLATE.format(**about, **places, image=image, agent_image=agent_image, reward=reward)
-    command = json.dumps([*CONTAINER_COMMAND.split(), "serve", name, str(seed), hash_, secret])
+    command = json.dumps([*CONTAINER_COMMAND.split(), "serve", encode_drill(source), str(seed), hash_, secret])
     yield (
         "environment/docker-compose.yaml",
         _COMPOSE_TEMPLATE.format(image=image, command=command, ready=container.READY),
