@@ -64,7 +64,7 @@ def resolve_suite(suite: str, base: Path = Path()) -> str:
     if suite in SUITES:
         return suite
     if not _is_path(suite, base):
-        hint = f"{suggest(suite, SUITES)}; or give the path of a folder of drill files, such as ./incidents"
+        hint = f"give a folder of drill files, such as ./incidents, or a built-in suite; {suggest(suite, SUITES)}"
         raise BadDrill(f"unknown suite {short_repr(suite)}", hint)
     return f"{str(base / suite).rstrip('/')}/"
 
@@ -204,7 +204,7 @@ def read_source(name: str) -> str:
     if name in GENERATED_DRILLS:
         raise BadDrill(f"{name} is generated from a seed, and has no file", "run it to see its events in the grade")
     if is_folder(name):
-        raise BadDrill(f"{name} is a folder, not a drill", "pass one of its files, or use the folder as the suite")
+        raise BadDrill(f"{name} cannot be read: Is a directory", "pass one of its files, or use it as the suite")
     if not is_file(name) and name not in names():
         hint = suggest(name, (*names(), *GENERATED_DRILLS), "drillyard drill list")
         raise BadDrill(f"unknown drill {name!r}", f"pass a path such as ./my.toml, or a drill's name; {hint}")

@@ -55,7 +55,7 @@ def exercises(suite: str | None = None) -> tuple[Exercise, ...]:
     """Return the drills in a suite or folder, or all built-in drills. Raises Misuse if the suite is invalid."""
     if suite in catalogue.GENERATED_SUITES:
         example = catalogue.names(suite)[0]
-        raise Misuse(f"the suite {suite} is practised one level at a time", f"use `drillyard practice {example}`")
+        raise Misuse(f"the suite {suite} is practised one level at a time", f"pass a drill such as {example} instead")
     return tuple((_classify if catalogue.is_file(one) else _classify_built_in)(one) for one in catalogue.names(suite))
 
 

@@ -224,7 +224,7 @@ def run(name: str | None, suite: str | None, is_all: bool, is_random: bool, **wa
         names = (
             [name]
             if name is not None
-            else find_runnable_drills(cluster, suite if suite is not None else "oncall" if is_random else "basics")
+            else find_runnable_drills(cluster, suite or ("oncall" if is_random else "basics"))
         )
         planned = [
             (one, seed if name is not None else catalogue.seed_in_suite(one, seed)) for one in names for seed in seeds

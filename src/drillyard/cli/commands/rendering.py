@@ -232,7 +232,7 @@ def render_harbor(
     folder, image = Path(output), options["image"] or tasks.IMAGE
 
     def write() -> int:
-        names = drills or catalogue.names("oncall" if suite is None else suite, console.print_stderr)
+        names = drills or catalogue.names(suite or "oncall", console.print_stderr)
         rounds = range(seed, seed + trials)
         files = tasks.task_files(names, rounds, image, options["agent_image"] or tasks.AGENT_IMAGE, options["reward"])
         for place in (folder / "tasks", folder / "image"):
