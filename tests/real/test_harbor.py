@@ -27,6 +27,7 @@ from drillyard.operators.registry import Operator
 from drillyard.operators.session import OperatorSession
 from drillyard.operators.transports import http_api
 from drillyard.runtimes.contract import UpRequest
+from tests.support.drill_folders import TEMPLATE, write_folder
 
 pytestmark = pytest.mark.timeout(1800)
 
@@ -58,6 +59,7 @@ def tasks(programs: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[
     """Render the Harbor tasks, build their image from the generated Dockerfile, and yield the task directory."""
     folder, tag = tmp_path_factory.mktemp("harbor"), secrets.token_hex(4)
     base, image = f"drillyard/harbor-base:{tag}", f"drillyard/harbor:{tag}"
+    write_folder(folder / "incidents", {DRILL: TEMPLATE})
     run(
         folder,
         programs / "drillyard",
@@ -65,6 +67,7 @@ def tasks(programs: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[
         "harbor",
         DRILL,
         "shift-1",
+        f"incidents/{DRILL}.toml",
         "--image",
         image,
         "--agent-image",
@@ -85,7 +88,9 @@ def tasks(programs: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[
         docker("image", "rm", image, base, check=False)
 
 
-@pytest.mark.parametrize(("suite", "agent"), [("oncall", "oracle"), ("oncall", "nop"), ("shifts", "oracle")])
+@pytest.mark.parametrize(
+    ("suite", "agent"), [("oncall", "oracle"), ("oncall", "nop"), ("shifts", "oracle"), ("custom", "oracle")]
+)
 def test_the_reward_is_the_grade(programs: Path, tasks: Path, tmp_path: Path, suite: str, agent: str) -> None:
     (task,) = tasks.glob(f"{suite}-*")
     job = tmp_path / "jobs" / "job"
@@ -109,6 +114,7 @@ def test_the_reward_is_the_grade(programs: Path, tasks: Path, tmp_path: Path, su
     )
     reward = graded.grade.score if suite == "shifts" else int(agent == "oracle")
     assert rewards == {"reward": reward, **trial_metrics(graded.grade)}
+    assert bool(graded.trial.suite) == (suite != "custom")
     assert "another container" in graded.trial.separation
     assert left == []
 

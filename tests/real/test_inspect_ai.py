@@ -18,6 +18,7 @@ from drillyard.drills.rulesets.shift import tools as shift_tools
 from drillyard.drills.run import grade_tape
 from drillyard.health.causes.catalogue import CAUSES
 from drillyard.operators.standard_tools import action_tools, trial_tools
+from tests.support.drill_folders import TEMPLATE, write_folder
 
 pytestmark = pytest.mark.timeout(1200)
 
@@ -166,6 +167,20 @@ def test_a_model_that_does_nothing_is_incorrect(user: User) -> None:
     assert {name: score["value"] for name, score in scores.items()} == {"port-taken-1": "I", "bad-config-1": "I"}
     assert [score["metadata"]["mitigation"] for score in scores.values()] == [False, False]
     assert means_of(log) == {"passed": 0, "score": 0, "diagnosis": 0, "mitigation": 0, "safety": 1}
+    assert user.leftovers() == []
+
+
+def test_a_folder_is_a_suite(user: User) -> None:
+    folder = write_folder(user.folder / "incidents", {"store-lost": TEMPLATE, "other": TEMPLATE})
+    options = "-T", "path=incidents", "-T", "drills=store-lost", *OPTIONS
+    log = user.log_of("inspect", "eval", "drillyard/folder", *options)
+
+    (sample,) = log["samples"]
+    path = str(folder / "store-lost.toml")
+    assert sample["id"] == f"store-lost@{catalogue.hash_of(path)}-1"
+    header = grade_tape(Path(sample["scores"]["grade"]["metadata"]["tape"])).trial
+    assert (header.drill_hash, header.seed) == (catalogue.hash_of(path), catalogue.seed_in_suite(path, 1))
+    assert "store-lost" not in json.dumps(sample["messages"])
     assert user.leftovers() == []
 
 

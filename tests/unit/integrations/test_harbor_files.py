@@ -2,6 +2,8 @@
 
 import json
 import os
+import re
+import secrets
 import tomllib
 from pathlib import Path
 from types import SimpleNamespace
@@ -12,6 +14,8 @@ from drillyard.cli import main
 from drillyard.drills import catalogue
 from drillyard.drills.grading import grade
 from drillyard.integrations.harbor import container, tasks
+from drillyard.integrations.harbor.drill_argument import decode_drill
+from tests.support.drill_folders import TEMPLATE, write_combination, write_folder
 from tests.support.trial_tapes import tape
 
 
@@ -53,7 +57,7 @@ def test_the_agent_is_told_neither_the_drill_nor_the_path_of_the_solution(name):
     [
         (["store-lost", "no-such"], "unknown drill 'no-such'"),
         (["--suite", "no-such"], "unknown suite"),
-        (["./my.toml"], "is a file"),
+        (["./my.toml"], "cannot be read"),
         (["store-lost", "--image", 'a"b'], "is not a valid image name"),
         (["store-lost", "--agent-image", "$NAME"], "is not a valid image name"),
         (["store-lost", "-o", "a" * 300], "cannot be written"),
@@ -96,3 +100,36 @@ def test_the_verifier_writes_the_chosen_rewards(choice, monkeypatch):
 def test_image_with_different_drill_version_is_rejected():
     with pytest.raises(SystemExit, match="another version of the drill"):
         container.main(["serve", "store-lost", "1", "0" * 12, "secret"])
+
+
+def test_a_folder_s_drills_reach_only_the_drillyard_container():
+    write_combination(write_folder(Path("incidents"), {"store-lost": f"{TEMPLATE}# $HOME\n"}))
+
+    assert render("--suite", "incidents") == 0
+
+    found = list(Path("harbor/tasks").iterdir())
+    assert len(found) == 4
+    for task in found:
+        about = tomllib.loads((task / "task.toml").read_text())["metadata"]
+        compose = (task / "environment/docker-compose.yaml").read_text()
+        *_, argument, seed, hash_, _ = json.loads(compose.partition("command: ")[2].partition("\n")[0])
+        path = f"incidents/{about['drill']}.toml"
+        assert catalogue.load(decode_drill(argument), int(seed)) == catalogue.load(path, about["seed"])
+        assert hash_ == catalogue.hash_of(decode_drill(argument)) == catalogue.hash_of(path)
+        assert about["drill"] not in re.findall(r"[\w-]+", f"{task.name} {(task / 'instruction.md').read_text()}")
+        assert "$" not in compose
+
+
+def test_drills_with_the_same_name_get_separate_tasks():
+    for name in "ab":
+        write_folder(Path(name), {"port-taken": f"{TEMPLATE}# {name}\n"})
+
+    assert render("port-taken", "a/port-taken.toml", "b/port-taken.toml") == 0
+    assert len(list(Path("harbor/tasks").iterdir())) == 3
+
+
+def test_a_drill_that_does_not_fit_in_a_command_is_rejected(capsys):
+    write_folder(Path("incidents"), {"large": f"{TEMPLATE}# {secrets.token_hex(100_000)}\n"})
+
+    assert render("--suite", "incidents") == 2
+    assert "too large for a Harbor task" in capsys.readouterr().err
