@@ -20,10 +20,10 @@ from drillyard.campaigns.summary import OperatorComparison as OperatorComparison
 from drillyard.campaigns.summary import OperatorStats as OperatorStats
 from drillyard.drills.reports.statistics import ScoreComparison as ScoreComparison
 from drillyard.drills.grading.score import Charges as Charges
-from drillyard.drills.grading import TrialTimes as TrialTimes
-from drillyard.drills.grading import Grade as Grade
-from drillyard.drills.grading import GradeResult as GradeResult
-from drillyard.drills.grading import Score as Score
+from drillyard.drills.grading.results import TrialTimes as TrialTimes
+from drillyard.drills.grading.results import Grade as Grade
+from drillyard.drills.grading.results import GradeResult as GradeResult
+from drillyard.drills.grading.results import Score as Score
 from drillyard.drills.replay import Replay as Replay
 from drillyard.drills.run import GradedTrial as GradedTrial
 from drillyard.errors import Busy as Busy
