@@ -10,6 +10,7 @@ from drillyard.actions.table import action_named
 from drillyard.drills import catalogue
 from drillyard.drills.rulesets.shift import generator
 from drillyard.drills.rulesets.shift.generator import FIRST_TEST_SEED, LEVELS, generate_shift
+from drillyard.drills.rulesets.shift.identity import SAMPLE_SEEDS
 from drillyard.drills.rulesets.shift.rules import CAUSES
 from drillyard.drills.run import build_cluster_request
 from drillyard.drills.trial.options import TrialOptions, apply_trial_options, build_session_terms
@@ -29,6 +30,14 @@ def shifts(level, first_seed=0):
 def test_the_generator_is_unchanged(level):
     """If it has changed, raise the suite's version and run `python -m tools.shifts`."""
     assert (catalogue.VERSIONS["shifts"], catalogue.hash_of(f"shift-{level}")) == (1, HASHES[level])
+
+
+def test_the_hashed_sample_has_every_kind_of_event(level):
+    def kinds_in(sample):
+        return {event.name for shift in sample for event in shift.expected.events}
+
+    hashed = kinds_in(generate_shift(level, seed) for seed in SAMPLE_SEEDS)
+    assert kinds_in((*shifts(level), *shifts(level, FIRST_TEST_SEED))) <= hashed, "add a seed to SAMPLE_SEEDS"
 
 
 def test_every_shift_has_the_promised_shape(level):

@@ -1,8 +1,8 @@
 """The hash that identifies a level of shifts, so that only results for the same task are compared.
 
-It covers a sample of the generator's output: what happens to the cluster, what the operator is told, and what is
-graded. The values are listed one by one, so renaming a field or adding an unused one changes nothing. Text that
-appears only in the grade is left out. When a shift starts to use another field, add it here.
+It covers a sample of the generator's output: what happens to the cluster, the messages, and what is graded. As with
+drill files, the prompt and the tools belong to the suite's version instead. The values are listed one by one, so
+renaming a field or adding an unused one changes nothing. When a shift starts to use another field, add it here.
 """
 
 from __future__ import annotations
@@ -18,9 +18,10 @@ from drillyard.drills.spec.drill import ClusterSetup, Phase, ScriptStep
 from drillyard.load.plan import LoadPlan
 from drillyard.model.drill_expectations import AllowedChanges, EventCriteria, GradingCriteria
 
-SAMPLE_SEEDS = range(FIRST_TEST_SEED - 4, FIRST_TEST_SEED + 4)
+# At each level, these shifts have every kind of event that the level can have.
+SAMPLE_SEEDS = (*range(FIRST_TEST_SEED - 4, FIRST_TEST_SEED + 4), FIRST_TEST_SEED - 40)
 # Stored results identify version 1 of the suite by the hashes on the right.
-_PUBLISHED_HASHES = {"127c8a5995bd": "19c43da9de2e", "96315e254d2b": "1ca682439562", "042bc72159ac": "4f59a79b0c0d"}
+_PUBLISHED_HASHES = {"5785740584a1": "19c43da9de2e", "6b42db13dcd5": "1ca682439562", "3d9b9a81fc7e": "4f59a79b0c0d"}
 
 
 @cache
