@@ -204,7 +204,7 @@ def read_source(name: str) -> str:
     if name in GENERATED_DRILLS:
         raise BadDrill(f"{name} is generated from a seed, and has no file", "run it to see its events in the grade")
     if is_folder(name):
-        raise BadDrill(f"{name} cannot be read: Is a directory", "pass one of its files, or use it as the suite")
+        raise BadDrill(f"{name} cannot be read: Is a directory", f"pass one of its files, or use --suite {name}")
     if not is_file(name) and name not in names():
         hint = suggest(name, (*names(), *GENERATED_DRILLS), "drillyard drill list")
         raise BadDrill(f"unknown drill {name!r}", f"pass a path such as ./my.toml, or a drill's name; {hint}")

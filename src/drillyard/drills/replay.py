@@ -189,15 +189,15 @@ async def replay(
 
 def _find_drill(tape: Path, trial: TrialEvent, given: str | None) -> str:
     """Return the drill that recorded the tape. Raises Misuse rather than return another drill with the same name."""
-    custom_hash = "" if trial.suite else trial.drill_hash
     if not given:
+        custom_hash = "" if trial.suite else trial.drill_hash
         if not catalogue.suite_of(trial.drill) or custom_hash not in ("", catalogue.hash_of(trial.drill)):
             raise Misuse(f"{tape} was not recorded with a built-in drill", "pass the drill file with --drill")
         return trial.drill
     if catalogue.is_folder(given):
         given = catalogue.select(trial.drill, catalogue.names(given), given)
-    if custom_hash and (found := catalogue.hash_of(given)) != custom_hash:
-        problem = f"{given} is not the drill that recorded the tape: its hash is {found}, not {custom_hash}"
+    if trial.drill_hash and (found := catalogue.hash_of(given)) != trial.drill_hash:
+        problem = f"{given} is not the drill that recorded the tape: its hash is {found}, not {trial.drill_hash}"
         raise Misuse(problem, f"pass the file of the drill {trial.drill} as it was when the trial ran")
     return given
 

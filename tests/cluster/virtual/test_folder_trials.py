@@ -34,6 +34,12 @@ def test_run_and_replay(shell):
     assert "is not the drill that recorded the tape" in shell("drill", "replay", trial["tape"], "--drill", MINE).err
 
 
+def test_a_namesake_cannot_replay_the_tape_of_a_built_in_drill(shell):
+    trial = shell("drill", "run", "store-lost", "--operator", "rules", *VIRTUAL).document["trial"]
+    write_folder(Path("edited"), {"store-lost": catalogue.read_source("store-lost") + "\n# edited\n"})
+    assert "is not the drill that recorded the tape" in shell("drill", "replay", trial["tape"], "--drill", "edited").err
+
+
 def test_a_random_drill_comes_from_the_folder(shell):
     trial = shell("drill", "run", "--suite", "incidents", "--random", "--operator", "expert", *VIRTUAL).document[
         "trial"
