@@ -5,6 +5,7 @@ fields by which the registry recognises a ruleset.
 """
 
 import ast
+import re
 from pathlib import Path
 
 import pytest
@@ -22,7 +23,17 @@ from drillyard.operators.toolset import COMMON_ROUTES
 
 SOURCE = Path(__file__).parents[3] / "src" / "drillyard"
 RULESETS_DIR = SOURCE / "drills" / "rulesets"
-TELLING_FIELDS = (".is_shift", "criteria.events", "expected.events", "grade.events", ".closings")
+TELLING_FIELD = re.compile(
+    r"(\.is_shift|(criteria|expected|grade|found)\.events|\.closings|\.expected is( not)? None)$"
+)
+OTHER_USES = {
+    "drills/grading/diagnosis.py",  # compares the operator's resolution with the accepted ones
+    "drills/grading/mitigation.py",  # asks whether a repair is among the accepted resolutions
+    "drills/replay.py",  # refuses a tape that stores no grading criteria
+    "drills/scripted.py",  # submits the first accepted resolution
+    "drills/spec/drill.py",  # collects the state keys of all criteria
+    "practice/hints.py",  # names the first accepted resolution
+}
 SAMPLE_DRILLS = {"shift": "shift-1", "incident": "host-dead", "format_1": "store-lost"}
 
 
@@ -49,33 +60,15 @@ def test_a_ruleset_implements_the_contract(entry):
     assert terms.built_in_operators.keys() == OPERATOR_DESCRIPTIONS.keys() - {"none", "human", "exec:COMMAND", "mcp"}
 
 
-def conditions(node):
-    """Return the expressions that `node` tests for truth."""
-    match node:
-        case ast.If() | ast.IfExp() | ast.While():
-            return [node.test]
-        case ast.BoolOp():
-            return node.values
-        case ast.UnaryOp(op=ast.Not()):
-            return [node.operand]
-        case ast.Call(func=ast.Name(id="bool")):
-            return node.args
-        case ast.comprehension():
-            return node.ifs
-        case ast.match_case() if node.guard:
-            return [node.guard]
-    return []
-
-
-def questions_about_the_kind(source):
-    tested = (ast.unparse(one).removesuffix(")") for node in ast.walk(ast.parse(source)) for one in conditions(node))
-    return [text for text in tested if text.endswith(TELLING_FIELDS) and " in " not in text]
+def reads_a_telling_field(source):
+    nodes = (node for node in ast.walk(ast.parse(source)) if isinstance(node, ast.Attribute | ast.Compare))
+    return any(TELLING_FIELD.search(ast.unparse(node)) for node in nodes)
 
 
 def test_shared_code_never_asks_which_kind_of_trial_it_has():
-    shared = (path for path in SOURCE.rglob("*.py") if RULESETS_DIR not in path.parents)
-    found = {str(path.relative_to(SOURCE)): questions_about_the_kind(path.read_text()) for path in shared}
-    assert {path: questions for path, questions in found.items() if questions} == {}
+    shared = (path for path in SOURCE.rglob("*.py") if {RULESETS_DIR, SOURCE / "emulator"}.isdisjoint(path.parents))
+    found = {path.relative_to(SOURCE).as_posix() for path in shared if reads_a_telling_field(path.read_text())}
+    assert found == OTHER_USES, "add a method to the contract instead"
 
 
 @pytest.mark.parametrize(
@@ -85,8 +78,9 @@ def test_shared_code_never_asks_which_kind_of_trial_it_has():
         "if events := history.criteria.events: pass",
         "label = 'shift' if trial.grade.events else 'drill'",
         "is_old = not drill.expected.closings",
-        "is_shift = bool(event.expected and event.expected.events)",
+        "is_shift = len(drill.expected.events) > 0",
+        "if header.expected is None: pass",
     ],
 )
 def test_such_a_question_is_detected(source):
-    assert questions_about_the_kind(source)
+    assert reads_a_telling_field(source)

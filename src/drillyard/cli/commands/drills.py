@@ -150,7 +150,7 @@ def show(name: str) -> int:
     default=1,
 )
 @suite_option
-@option("--level", help="With --suite shifts, run only this level.", metavar="1|2|3", type=click.IntRange(1, 3))
+@option("--level", help="With --suite shifts, run only this level.", metavar="1|2|3", type=click.IntRange(min=1))
 @option("--all", "is_all", help="Run every drill in --suite (default: basics).")
 @option("--random", "is_random", help="Run a random drill from --suite (default: oncall).")
 @option(
