@@ -9,6 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+import click
 import pytest
 
 from drillyard.api import Yard
@@ -111,3 +112,12 @@ def test_series_continues_when_cluster_name_is_taken(ran: Ran, monkeypatch) -> N
     monkeypatch.setattr(Yard, "drill", lambda *given, **more: used.append(more["name"]) or drill(*given, **more))
     assert call("store-lost", "--trials", "2") == 0
     assert used[0] == "drill" != used[1]
+
+
+@pytest.mark.parametrize(
+    ("suite", "problem"), [("shifts", "has no level 4"), ("oncall", "--level needs --suite shifts")]
+)
+def test_a_level_that_the_suite_lacks_is_a_usage_error(ran: Ran, suite: str, problem: str) -> None:
+    with pytest.raises(click.UsageError, match=problem):
+        call("--suite", suite, "--level", "4")
+    assert ran == []

@@ -23,9 +23,7 @@ from drillyard.operators.toolset import COMMON_ROUTES
 
 SOURCE = Path(__file__).parents[3] / "src" / "drillyard"
 RULESETS_DIR = SOURCE / "drills" / "rulesets"
-TELLING_FIELD = re.compile(
-    r"(\.is_shift|(criteria|expected|grade|found)\.events|\.closings|\.expected is( not)? None)$"
-)
+TELLING_FIELD = re.compile(r"(\.is_shift|(criteria|expected|grade|found)\.events|\.closings|\.expected is .*None)$")
 OTHER_USES = {
     "drills/grading/diagnosis.py",  # compares the operator's resolution with the accepted ones
     "drills/grading/mitigation.py",  # asks whether a repair is among the accepted resolutions

@@ -17,6 +17,7 @@ PREFIXES = "|".join(sorted({entry.prefix for entry in ENTRIES}))
 FIXED = "|".join(entry.key for entry in ENTRIES if isinstance(entry, FixedKey))
 # A key, a glob or a regular expression, which may be an effect's subject or a step's `$KEY` argument.
 RAW_KEY = re.compile(rf"(set |\$|\(\?:|\^)?(({PREFIXES})(\\?\.|\*|\|)\S*|{FIXED})")
+STATE = re.compile(r"\b(state|first|last|states\.at\(.*\))$")
 OTHER_MEANINGS = {
     ("src/drillyard/actions/hosts.py", "starts"),  # a field of an action's result
     ("src/drillyard/drills/grading/state_text.py", "safe-point"),  # a fault kind
@@ -59,6 +60,28 @@ def test_no_state_key_is_written_out() -> None:
 )
 def test_a_raw_key_is_noticed(code: str) -> None:
     assert len(list(raw_keys(ast.parse(code)))) == 1
+
+
+def literal_lookups(tree: ast.AST) -> Iterator[str]:
+    """Yield the strings with which a cluster state is indexed. Unlike `raw_keys`, this finds a misspelt prefix."""
+    for node in ast.walk(tree):
+        match node:
+            case ast.Subscript(value=state, slice=key) | ast.Call(func=ast.Attribute(state, "get"), args=[key, *_]):
+                is_text = isinstance(key, ast.JoinedStr) or isinstance(getattr(key, "value", None), str)
+                if is_text and STATE.search(ast.unparse(state)):
+                    yield ast.unparse(node)
+
+
+def test_the_state_is_never_indexed_with_a_string() -> None:
+    in_drills = (tree for path, tree in sources() if "drills" in path.parts)
+    assert [lookup for tree in in_drills for lookup in literal_lookups(tree)] == []
+
+
+@pytest.mark.parametrize(
+    "code", ['state.get("pd-leeder")', 'tape.state["raedy"]', 'history.states.at(3).get(f"stores.{name}.state", "")']
+)
+def test_a_misspelt_prefix_is_noticed(code: str) -> None:
+    assert list(literal_lookups(ast.parse(code))) == [code.replace('"', "'")]
 
 
 def test_tools_use_only_entries_that_exist() -> None:

@@ -470,11 +470,15 @@ def causes(as_json: bool) -> int:
 
 def _drill_at_level(suite: str | None, level: int) -> str:
     from drillyard.drills.catalogue import GENERATED_SUITES
+    from drillyard.errors import Misuse
 
     if suite not in GENERATED_SUITES:
         suites = " or ".join(f"--suite {name}" for name in GENERATED_SUITES)
         raise click.UsageError(f"--level needs {suites}, and cannot be combined with --random")
-    return GENERATED_SUITES[suite].drill_at(level)
+    try:
+        return GENERATED_SUITES[suite].drill_at(level)
+    except Misuse as error:
+        raise click.UsageError(str(error)) from error
 
 
 def _warn_of_full_disk(result: GradedTrial, home: Path) -> None:
