@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import json
 from collections import Counter
-from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -406,8 +406,9 @@ async def _read_parts(asked: Mapping[str, PartReader], within_s: float) -> dict[
     return found
 
 
-def _flatten(tree: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
-    return ((key, _to_state_value(value)) for key, value in dotted_items(tree))
+def _flatten(tree: Mapping[str, Any]) -> list[tuple[str, str]]:
+    # Most settings are strings already, and a trial converts tens of thousands of them.
+    return [(key, value if type(value) is str else _to_state_value(value)) for key, value in dotted_items(tree)]
 
 
 def _to_state_value(value: object) -> str:
