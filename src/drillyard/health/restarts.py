@@ -8,8 +8,10 @@ while the others still have a quorum. A member that goes down again soon after a
 from __future__ import annotations
 
 import math
+from collections.abc import Sequence
 
 from drillyard.health.checks import CheckStatus, HealthCheck, Readiness, has_too_few_replicas
+from drillyard.health.findings.survey import Survey
 from drillyard.health.replicas import failed_writes, lag_reported_by_pd
 from drillyard.model.member import DeployedMember, EndedBy
 from drillyard.model.observation import Observation, ObservedStores, Probe, store_at
@@ -54,6 +56,24 @@ def find_restarts_behind_failure(seen: Observation, readiness: Readiness, *, is_
         at_fault = set(lag_reported_by_pd(seen))
     is_serving = not failed_writes(seen) and not any(one.failure for one in seen.readings_for(Probe.TIMESTAMPS))
     return tuple(sorted(at_fault)) if is_serving and at_fault <= restarting & announced else ()
+
+
+def find_members_in_rolling_restart(members: Sequence[DeployedMember]) -> set[str]:
+    # Handing over leadership involves every running member, and can interrupt any query.
+    active = {one.name for one in members if one.running and not one.paused}
+    # The next member may have been stopped since the health checks ran.
+    return active | {one.name for one in members if one.exit and one.exit.by is EndedBy.RESTART}
+
+
+def find_store_evicted_for_restart(survey: Survey, members: Sequence[DeployedMember], now: float) -> set[str]:
+    """Return the only evicted store, if it has just restarted or is still handing over many leaders."""
+    evicted = [one for one in survey.stores if one.store.is_evicted]
+    if len(evicted) != 1:
+        return set()
+    share = sum(one.store.leaders for one in survey.stores) / len(survey.stores)
+    is_draining = evicted[0].store.leaders > share / 10 and survey.settings.get("schedule.leader-schedule-limit")
+    recent = {one.name for one in members if now - one.began_at < RESTART_S}
+    return {evicted[0].name} if is_draining or evicted[0].name in recent else set()
 
 
 def find_pds_in_transition(seen: Observation, readiness: Readiness, failing_for_s: float) -> tuple[str, ...]:

@@ -13,9 +13,9 @@ from drillyard.health.findings.finding import ClusterFinding
 from drillyard.health.findings.rules import find_all
 from drillyard.health.findings.survey import Survey, SurveyedHost, SurveyedMember
 from drillyard.health.report import Problem
-from drillyard.health.restarts import RESTART_S
+from drillyard.health.restarts import find_members_in_rolling_restart, find_store_evicted_for_restart
 from drillyard.model.deployment import TidbPresence, format_name_option
-from drillyard.model.member import DeployedMember, EndedBy
+from drillyard.model.member import DeployedMember
 from drillyard.model.topology import Role
 from drillyard.operations.explain_failure import fetch_log_tails
 from drillyard.operations.host_status import hosts_down
@@ -79,27 +79,13 @@ async def survey_cluster(cluster: ClusterAccess, problem: Problem | None) -> Sur
     survey = await take_survey(DirectSource(cluster, essential_timeout_s(known)), known)
     restarting = set(problem.restarting if problem else ())
     if has_rolling_restart_run_since(deployment.directory, began):
-        # Handing over leadership involves every running member, and can interrupt any query.
-        restarting |= {one.name for one in survey.members if one.is_active}
-        # The next member may have been stopped since the health checks ran.
-        restarting |= {one.name for one in deployment.members if one.exit and one.exit.by is EndedBy.RESTART}
+        restarting |= find_members_in_rolling_restart(deployment.members)
         survey = replace(survey, unread=())
     elif not deployment.is_attached:
         return survey
     elif problem is None:
-        restarting = _find_store_evicted_for_restart(cluster, survey)
+        restarting = find_store_evicted_for_restart(survey, cluster.deployment.members, cluster.clock.now())
     return replace(survey, members=tuple(replace(one, is_restarting=one.name in restarting) for one in survey.members))
-
-
-def _find_store_evicted_for_restart(cluster: ClusterAccess, survey: Survey) -> set[str]:
-    """Return the only evicted store, if it has just restarted or is still handing over many leaders."""
-    evicted = [one for one in survey.stores if one.store.is_evicted]
-    if len(evicted) != 1:
-        return set()
-    share = sum(one.store.leaders for one in survey.stores) / len(survey.stores)
-    is_draining = evicted[0].store.leaders > share / 10 and survey.settings.get("schedule.leader-schedule-limit")
-    recent = {one.name for one in cluster.deployment.members if cluster.clock.now() - one.began_at < RESTART_S}
-    return {evicted[0].name} if is_draining or evicted[0].name in recent else set()
 
 
 async def _inspect_host(cluster: ClusterAccess, member: DeployedMember) -> SurveyedHost:
