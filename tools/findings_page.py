@@ -31,13 +31,17 @@ A finding replaces its own symptoms. For example, a store with a hung disk is re
 ## Rolling restarts
 
 While `drillyard restart --rolling` runs, a member that is restarting or not responding gives no finding. The command
-itself fails if the cluster does not recover within two minutes. `verify` still fails while a member is down.
+itself fails if the cluster does not recover within two minutes. `verify` still fails while a member is down. A paused
+member is always reported, and so are two members of one role that are down together.
 
-On an attached cluster, a store gets two minutes for a restart if its leaders are evicted, clients are served, and no
-other member is at fault. Nothing announces the restart of a PD member, so `watch` allows it 30 s, but a single `verify`
-reports it. Between the end of an eviction and the store's restart, `leaders-evicted` can appear. `watch` makes no
-allowance for a member that goes down a second time within ten minutes. A PD member that stays up but fails requests
-on and off is reported after at most two minutes per PD member.
+Any other restart gives no finding only if clients are served and no other member is at fault. The member has two
+minutes to return. For two minutes after its start, `slow-start` and `replica-behind` are not reported.
+
+On an attached cluster, a store that is down counts as restarting only if its leaders were evicted first. Between the
+end of an eviction and the store's restart, `leaders-evicted` can appear. Nothing announces the restart of a PD member,
+so `watch` allows it 30 s, but a single `verify` reports it. `watch` makes no allowance for a member that goes down a
+second time within ten minutes. A PD member that stays up but fails requests on and off is reported after at most two
+minutes per PD member.
 
 ## What Drillyard reads
 

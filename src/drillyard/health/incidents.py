@@ -21,7 +21,12 @@ from enum import StrEnum
 
 from drillyard.health.checks import has_too_few_replicas
 from drillyard.health.replicas import blocking_full_stores, failed_writes, find_lagging_followers, lag_reported_by_pd
-from drillyard.health.restarts import PD_LEADER_HANDOVER_S, find_restarting_members
+from drillyard.health.restarts import (
+    PD_LEADER_HANDOVER_S,
+    RestartEvidence,
+    find_restart_states,
+    gather_restart_evidence,
+)
 from drillyard.model.member import DeployedMember
 from drillyard.model.observation import (
     REGION_CHECKS,
@@ -139,31 +144,37 @@ class OpenIncidents:
                 incidents[key] = known
             elif known.is_open:
                 closed.append(IncidentEvent(at, IncidentChange.CLOSED, replace(known, last=at)))
+        restarted = _find_restarted_members(observation) if findings else set()
         for key, finding in findings.items():
             known = incidents.get(key) or Incident(finding, at, at)
-            lasts = at - known.first >= _min_duration_s(finding, observation)
-            if lasts and not known.is_open and not _is_due_to_restart(finding, observation):
+            lasts = at - known.first >= _min_duration_s(finding, observation, restarted)
+            if lasts and not known.is_open and not _is_due_to_restart(finding, observation, restarted):
                 known = replace(known, is_open=True)
                 opened.append(IncidentEvent(at, IncidentChange.OPENED, known))
             incidents[key] = known
         return OpenIncidents(incidents), (*opened, *closed)
 
 
-def _min_duration_s(finding: Finding, observation: Observation) -> float:
+def _find_restarted_members(observation: Observation) -> set[str]:
+    evidence = RestartEvidence(observation.at, gather_restart_evidence(observation), is_watching=True)
+    return {name for name, state in find_restart_states(evidence).items() if state.was_interrupted}
+
+
+def _min_duration_s(finding: Finding, observation: Observation, restarted: set[str]) -> float:
     if finding.symptom is Symptom.PD_UNAVAILABLE:
         pds = (pd.name for pd in observation.started.members_with_role(Role.PD))
-        if not find_restarting_members(observation).isdisjoint(pds):
+        if not restarted.isdisjoint(pds):
             return PD_LEADER_HANDOVER_S
     return 0.0 if finding.is_certain else MIN_DURATION_S.get(finding.symptom, UNRESPONSIVE_S)
 
 
-def _is_due_to_restart(finding: Finding, observation: Observation) -> bool:
+def _is_due_to_restart(finding: Finding, observation: Observation, restarted: set[str]) -> bool:
     if finding.symptom in (Symptom.PD_DOWN, Symptom.STORE_DOWN):
-        return finding.member in find_restarting_members(observation)
+        return finding.member in restarted
     if finding.symptom is not Symptom.UNDER_REPLICATED or has_too_few_replicas(observation):
         return False
     late = {*lag_reported_by_pd(observation), *(name for _, name in find_lagging_followers(observation))}
-    return bool(late) and late <= find_restarting_members(observation)
+    return bool(late) and late <= restarted
 
 
 # ---- Symptoms in a single observation ----

@@ -6,7 +6,7 @@ the same everywhere.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from enum import Enum, StrEnum
@@ -23,6 +23,7 @@ from drillyard.health.checks import (
     describe_not_running,
 )
 from drillyard.health.findings.finding import ClusterFinding
+from drillyard.health.restarts import RestartState
 from drillyard.health.survivability import Survivability, compute_survivability
 from drillyard.model.deployment import ContainerNetwork, Deployment, TiFlashStore
 from drillyard.model.deployment import format_name_option as format_name_option
@@ -211,6 +212,7 @@ class Problem:
     restarting: tuple[str, ...] = ()  # members whose orderly restart may account for the failure
     voter_counts: tuple[int, ...] = ()  # the numbers of voters that PD's placement rules require; empty if unknown
     checked_at: float = 0.0  # when this round of health checks started, in Unix time; 0 if no checks ran
+    restart_states: Mapping[str, RestartState] = field(default_factory=dict, hash=False)  # each restart's progress
 
     def with_evidence(self, saved: SavedEvidence) -> Problem:
         return replace(self, evidence=saved.text, is_saved=saved.is_saved)

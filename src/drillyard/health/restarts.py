@@ -1,129 +1,227 @@
-"""Recognises members that are being restarted in an orderly way, so that a rolling restart raises no alert.
+"""Decides whether each member is being restarted in an orderly way, so that a restart raises no alert.
+
+Callers collect `RestartEvidence`, and `find_restart_states` turns it into one `RestartState` per member. Incidents,
+findings and the health report all read that state. It never makes a health check pass.
 
 On a cluster that Drillyard manages, the journal records each restart. An attached cluster has no such record. There,
-the sign for a store is that its leaders were evicted first. PD members give no sign, so one of them may be down briefly
-while the others still have a quorum. A member that goes down again soon after an outage is not restarting but crashing.
+the sign for a store is that its leaders are evicted. PD members give no sign, so one of them may be down briefly while
+the others still have a quorum. A member that goes down again soon after an outage is not restarting but crashing.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Mapping
+from dataclasses import dataclass
+from enum import StrEnum
 
 from drillyard.health.checks import CheckStatus, HealthCheck, Readiness, has_too_few_replicas
-from drillyard.health.findings.survey import Survey
 from drillyard.health.replicas import failed_writes, lag_reported_by_pd
 from drillyard.model.member import DeployedMember, EndedBy
-from drillyard.model.observation import Observation, ObservedStores, Probe, store_at
+from drillyard.model.observation import Observation, ObservedStores, Probe
 from drillyard.model.topology import Role, quorum
 
 RESTART_S = 120.0  # time for a member to come back, and again for its replicas to catch up
 UNANNOUNCED_PD_RESTART_S = 30.0
 PD_LEADER_HANDOVER_S = 5.0  # how long timestamps may pause while a PD member is restarting or has just restarted
 REPEATED_OUTAGE_S = 600.0  # a second outage within this time is not excused
+DRAINED_FRACTION = 0.1  # an evicted store is still handing over while it has more than this share of the mean leaders
 
 
-def find_restarting_members(seen: Observation) -> set[str]:
-    """Return the members that are restarting or have just restarted.
+class RestartState(StrEnum):
+    """How far an orderly restart of a member has got."""
 
-    A restart is orderly only if one member of a role is down at a time, and the others can form a quorum.
-    """
-    processes, found = seen.answers(Probe.PROCESS, DeployedMember), set[str]()
+    # Invariants:
+    # 1. Every state but NONE needs evidence. A member about which nothing is known is in NONE.
+    # 2. A paused member is in NONE, and a member that is not running is in NONE or DOWN.
+    # 3. A role's members are all in NONE if two of them are out of service, or if the role cannot spare one.
+    # 4. DOWN ends at most RESTART_S after the exit. REJOINING and JUST_STARTED end RESTART_S after the start.
+    NONE = "none"
+    HANDING_OVER = "handing-over"  # running, while leadership moves for a restart
+    DOWN = "down"
+    REJOINING = "rejoining"  # running again, and the restart is not known to be over
+    JUST_STARTED = "just-started"  # no restart is in progress, but the member may still be starting or catching up
+
+    @property
+    def is_in_progress(self) -> bool:
+        return self not in (RestartState.NONE, RestartState.JUST_STARTED)
+
+    @property
+    def was_interrupted(self) -> bool:
+        """True if the restart has taken the member down, whether or not it is back."""
+        return self not in (RestartState.NONE, RestartState.HANDING_OVER)
+
+
+RestartStates = Mapping[str, RestartState]  # by member name
+
+
+@dataclass(frozen=True, slots=True)
+class MemberEvidence:
+    """A member's process and, for a store, what PD reports. A fact that could not be read keeps its default."""
+
+    role: Role
+    process: DeployedMember | None
+    is_evicted: bool = False
+    leaders: int = 0
+    last_heartbeat: float = 0.0
+
+
+@dataclass(frozen=True, slots=True)
+class RestartEvidence:
+    at: float
+    members: Mapping[str, MemberEvidence]
+    is_rolling: bool = False  # `drillyard restart --rolling` is running
+    is_watching: bool = False  # earlier observations show how long an attached member has been down
+    is_pd_in_transition: bool = False  # see `PdTransitionAllowance`
+    can_move_leaders: bool = False  # PD's settings allow an eviction to make progress
+
+
+def gather_restart_evidence(seen: Observation) -> dict[str, MemberEvidence]:
+    """Return what an observation shows about each member."""
+    processes = seen.answers(Probe.PROCESS, DeployedMember)
+    listed, names = seen.cluster_answer(Probe.STORES, ObservedStores) or ObservedStores(()), seen.store_names()
+    stores = {names[store.store_id]: store for store in listed.stores if store.store_id in names}
+
+    def describe(member: DeployedMember) -> MemberEvidence:
+        process = processes.get(member.name)
+        if (store := stores.get(member.name)) is None:
+            return MemberEvidence(member.role, process)
+        is_evicted = store.store_id in listed.evicted
+        return MemberEvidence(member.role, process, is_evicted, store.leader_count, store.last_heartbeat)
+
+    return {member.name: describe(member) for member in seen.started.members}
+
+
+# ---- The state of each member ----
+
+
+def find_restart_states(evidence: RestartEvidence) -> RestartStates:
+    """Return the state of every member."""
+    states = dict.fromkeys(evidence.members, RestartState.NONE)
+    draining = _find_draining_store(evidence)
     for role in Role:
-        members = [member for member in seen.started.members_with_role(role) if member.name in processes]
-        down = sum(not processes[member.name].running or processes[member.name].paused for member in members)
-        if down <= 1 and len(members) > quorum(len(members)):
-            found.update(member.name for member in members if _is_restarting(seen, member, processes[member.name]))
-    return found
+        known = {name: one.process for name, one in evidence.members.items() if one.role is role and one.process}
+        out_of_service = sum(not process.running or process.paused for process in known.values())
+        if out_of_service > 1 or len(known) <= quorum(len(known)):
+            continue
+        for name, process in known.items():
+            if process.paused:
+                continue
+            if not process.is_attached:
+                states[name] = _managed_state(evidence, process)
+            elif role is Role.PD:
+                states[name] = _attached_pd_state(evidence, process)
+            else:
+                states[name] = _attached_store_state(evidence, evidence.members[name], process, name == draining)
+    return states
 
 
-def find_restarts_behind_failure(seen: Observation, readiness: Readiness, *, is_watching: bool) -> tuple[str, ...]:
-    """Return the members whose orderly restart accounts for the failed health checks.
+def _managed_state(evidence: RestartEvidence, process: DeployedMember) -> RestartState:
+    was_restarted = process.exit is not None and process.exit.by is EndedBy.RESTART
+    if not process.running:
+        return RestartState.DOWN if was_restarted and evidence.at - process.ended_at < RESTART_S else RestartState.NONE
+    if was_restarted and _has_just_started(evidence, process):
+        return RestartState.REJOINING if evidence.is_rolling else RestartState.JUST_STARTED
+    # Handing over leadership involves every running member, and can interrupt any query.
+    return RestartState.HANDING_OVER if evidence.is_rolling else RestartState.NONE
 
-    On an attached cluster, a recent start could also be a crash loop. There, a store's leaders must still be evicted,
-    clients must be served, and no other member may be at fault. A single observation does not show how long a PD
-    member has been down, so PD members count only if `is_watching`.
+
+def _attached_pd_state(evidence: RestartEvidence, process: DeployedMember) -> RestartState:
+    if not evidence.is_watching:
+        return RestartState.NONE
+    if not process.running:
+        is_brief = evidence.at - process.ended_at < UNANNOUNCED_PD_RESTART_S
+        return RestartState.DOWN if is_brief and not _is_crashing(process) else RestartState.NONE
+    if _has_just_started(evidence, process):
+        return RestartState.REJOINING
+    return RestartState.HANDING_OVER if evidence.is_pd_in_transition else RestartState.NONE
+
+
+def _attached_store_state(
+    evidence: RestartEvidence, store: MemberEvidence, process: DeployedMember, is_draining: bool
+) -> RestartState:
+    if not process.running:
+        was_drained = store.is_evicted and not store.leaders
+        is_brief = evidence.at - min(process.ended_at, store.last_heartbeat) < RESTART_S
+        return RestartState.DOWN if was_drained and is_brief and not _is_crashing(process) else RestartState.NONE
+    if _has_just_started(evidence, process):
+        return RestartState.REJOINING if store.is_evicted else RestartState.JUST_STARTED
+    return RestartState.HANDING_OVER if is_draining else RestartState.NONE
+
+
+def _find_draining_store(evidence: RestartEvidence) -> str | None:
+    """Return the store that is handing over its leaders, if there is exactly one."""
+    stores = {name: one for name, one in evidence.members.items() if one.role is Role.TIKV}
+    if not stores or not evidence.can_move_leaders:
+        return None
+    drained_at = DRAINED_FRACTION * sum(one.leaders for one in stores.values()) / len(stores)
+    draining = [name for name, one in stores.items() if one.is_evicted and one.leaders > drained_at]
+    return draining[0] if len(draining) == 1 else None
+
+
+def _has_just_started(evidence: RestartEvidence, process: DeployedMember) -> bool:
+    began_at = process.began_at or process.recovered_at  # an attached PD member's start time is unknown
+    return bool(began_at) and abs(evidence.at - began_at) < RESTART_S  # the member's clock may be a little ahead
+
+
+def _is_crashing(process: DeployedMember) -> bool:
+    has_failed_again = bool(process.recovered_at) and process.ended_at - process.recovered_at < REPEATED_OUTAGE_S
+    return process.is_in_crash_loop or has_failed_again
+
+
+# ---- Restarts and failed health checks ----
+
+
+def find_restarts_behind_failure(seen: Observation, readiness: Readiness, evidence: RestartEvidence) -> RestartStates:
+    """Return the members whose restart accounts for the failed health checks, with their states.
+
+    Clients must be served, and no other member may be at fault. A rolling restart needs neither condition, because
+    the command itself fails if the cluster does not recover.
     """
-    restarting, processes = find_restarting_members(seen), seen.answers(Probe.PROCESS, DeployedMember)
-    if not any(process.is_attached for process in processes.values()):
-        return tuple(sorted(restarting))
-    evicted = (seen.cluster_answer(Probe.STORES, ObservedStores) or ObservedStores(())).evicted
-    announced = {name for store_id, name in seen.store_names().items() if store_id in evicted}
-    if is_watching:
-        announced |= {pd.name for pd in seen.started.members_with_role(Role.PD)}
+    states = {name: state for name, state in find_restart_states(evidence).items() if state is not RestartState.NONE}
+    if evidence.is_rolling:
+        return {name: state for name, state in states.items() if state.was_interrupted}
+    if failed_writes(seen) or any(one.failure for one in seen.readings_for(Probe.TIMESTAMPS)):
+        return {}
     at_fault = {name for verdict in readiness.verdicts for name in verdict.members}
     if not at_fault and not has_too_few_replicas(seen):  # PD's count of lagging replicas names no member
         at_fault = set(lag_reported_by_pd(seen))
-    is_serving = not failed_writes(seen) and not any(one.failure for one in seen.readings_for(Probe.TIMESTAMPS))
-    return tuple(sorted(at_fault)) if is_serving and at_fault <= restarting & announced else ()
+    behind = {name: states[name] for name in at_fault} if at_fault <= states.keys() else {}
+    if evidence.is_pd_in_transition:  # the other PD members forward requests to it, so any of them can be blamed
+        behind |= {name: state for name, state in states.items() if evidence.members[name].role is Role.PD}
+    return behind
 
 
-def find_members_in_rolling_restart(members: Sequence[DeployedMember]) -> set[str]:
-    # Handing over leadership involves every running member, and can interrupt any query.
-    active = {one.name for one in members if one.running and not one.paused}
-    # The next member may have been stopped since the health checks ran.
-    return active | {one.name for one in members if one.exit and one.exit.by is EndedBy.RESTART}
+def find_states_during_survey(evidence: RestartEvidence, behind_failure: RestartStates | None) -> RestartStates:
+    """Return the states for a survey, which follows the health checks. `behind_failure` is None if they passed.
 
-
-def find_store_evicted_for_restart(survey: Survey, members: Sequence[DeployedMember], now: float) -> set[str]:
-    """Return the only evicted store, if it has just restarted or is still handing over many leaders."""
-    evicted = [one for one in survey.stores if one.store.is_evicted]
-    if len(evicted) != 1:
-        return set()
-    share = sum(one.store.leaders for one in survey.stores) / len(survey.stores)
-    is_draining = evicted[0].store.leaders > share / 10 and survey.settings.get("schedule.leader-schedule-limit")
-    recent = {one.name for one in members if now - one.began_at < RESTART_S}
-    return {evicted[0].name} if is_draining or evicted[0].name in recent else set()
-
-
-def find_pds_in_transition(seen: Observation, readiness: Readiness, failing_for_s: float) -> tuple[str, ...]:
-    """Return all PD members if one of them may be shutting down or rejoining, while PD still serves clients.
-
-    Such a member accepts connections but fails requests, and so do the requests that the others forward to it.
+    The findings describe both moments, so a restart counts if it was in progress at either. After a failed check, it
+    counts only if it accounts for the failure.
     """
-    failed = readiness.first_closed
-    if failed is None or failed.gate is not HealthCheck.PD_QUORUM or failing_for_s >= UNANNOUNCED_PD_RESTART_S:
-        return ()
-    if readiness.of(HealthCheck.TIMESTAMPS).status is not CheckStatus.HOLDS or failed_writes(seen):
-        return ()
-    return tuple(pd.name for pd in seen.started.members_with_role(Role.PD))
+    states = dict(find_restart_states(evidence))
+    if behind_failure is not None and not evidence.is_rolling:
+        states = {name: state if name in behind_failure else RestartState.NONE for name, state in states.items()}
+    return states | {name: state for name, state in (behind_failure or {}).items() if state.is_in_progress}
 
 
 class PdTransitionAllowance:
-    """Limits how long `find_pds_in_transition` is believed, so that a member that keeps failing is reported.
+    """Recognises an attached PD member that may be shutting down or rejoining, while PD still serves clients.
 
-    Transitions less than `REPEATED_OUTAGE_S` apart form a series, which may last as long as a rolling restart.
+    Such a member accepts connections but fails requests. Transitions less than `REPEATED_OUTAGE_S` apart form a
+    series, which may last only as long as a rolling restart, so that a member that keeps failing is reported.
     """
 
     def __init__(self) -> None:
         self._first_at = self._last_at = -math.inf
 
-    def excuses(self, now: float, pd_count: int) -> bool:
-        """Record that a PD member is in transition, and return True if a restart can still account for it."""
+    def excuses(self, seen: Observation, readiness: Readiness, now: float, failing_for_s: float) -> bool:
+        """Record any transition, and return True if there is one and a restart can still account for it."""
+        failed = readiness.first_closed
+        if failed is None or failed.gate is not HealthCheck.PD_QUORUM or failing_for_s >= UNANNOUNCED_PD_RESTART_S:
+            return False
+        if readiness.of(HealthCheck.TIMESTAMPS).status is not CheckStatus.HOLDS or failed_writes(seen):
+            return False
         if now - self._last_at > REPEATED_OUTAGE_S:
             self._first_at = now
         self._last_at = now
-        return now - self._first_at < pd_count * RESTART_S
-
-
-def _is_restarting(seen: Observation, member: DeployedMember, process: DeployedMember) -> bool:
-    since_exit_s = seen.at - process.ended_at
-    began_at = process.began_at or process.recovered_at  # an attached PD member's start time is unknown
-    is_recent = 0 <= seen.at - began_at < RESTART_S if process.running else since_exit_s < RESTART_S
-    if process.paused or not is_recent:
-        return False
-    if not process.is_attached:
-        return process.exit is not None and process.exit.by is EndedBy.RESTART
-    if process.running:
-        return True
-    if process.is_in_crash_loop or _has_failed_again(process):
-        return False
-    if member.role is Role.PD:
-        return since_exit_s < UNANNOUNCED_PD_RESTART_S
-    listed = seen.cluster_answer(Probe.STORES, ObservedStores) or ObservedStores(())
-    store = store_at(listed.stores, member.address)
-    return store is not None and store.store_id in listed.evicted and seen.at - store.last_heartbeat < RESTART_S
-
-
-def _has_failed_again(process: DeployedMember) -> bool:
-    return bool(process.recovered_at) and process.ended_at - process.recovered_at < REPEATED_OUTAGE_S
+        return now - self._first_at < len(seen.started.members_with_role(Role.PD)) * RESTART_S

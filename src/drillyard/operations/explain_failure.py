@@ -28,20 +28,30 @@ from drillyard.health.report import (
     format_time_of_day,
     member_state_name,
 )
-from drillyard.health.restarts import find_restarts_behind_failure
+from drillyard.health.restarts import RestartEvidence, find_restarts_behind_failure, gather_restart_evidence
 from drillyard.model.deployment import Deployment, LogTail, format_name_option
 from drillyard.model.member import DeployedMember
 from drillyard.model.observation import Probe, Reading
+from drillyard.runtimes.rolling_restart_lock import has_rolling_restart_run_since
 from drillyard.runtimes.trial_lock import is_in_trial
 
 LOG_TAIL_LINES = 8
 CRASH_LOOP_S = 60.0  # a restarted member counts as crash-looping for this long after its last exit
 
 
-async def explain(cluster: ClusterAccess, picture: ClusterStatus, pace: WaitTiming, ending: ReportOutcome) -> Problem:
+async def explain(
+    cluster: ClusterAccess,
+    picture: ClusterStatus,
+    pace: WaitTiming,
+    ending: ReportOutcome,
+    *,
+    is_watching: bool = False,
+    is_pd_in_transition: bool = False,
+) -> Problem:
     """Describe the problem of a cluster that is not healthy.
 
     `pace` holds the timing data collected while waiting for the cluster. After a one-off check, `pace.waited_s` is 0.
+    The keyword arguments are a watcher's part of the `RestartEvidence`.
     """
     verdict = picture.readiness.first_closed
     assert verdict is not None, "a ready cluster has no problem to explain"
@@ -61,7 +71,15 @@ async def explain(cluster: ClusterAccess, picture: ClusterStatus, pace: WaitTimi
     why = cause.text if cause is not None and cause.name != UNKNOWN else unmet[0]
     why += " (the cause is hidden during a trial)" if is_secret else ""
     verdict_words = "cannot be checked" if cause is not None and cause.name == addresses.NAME else "is not healthy"
-    restarting = find_restarts_behind_failure(picture.observation, picture.readiness, is_watching=False)
+    seen = picture.observation
+    evidence = RestartEvidence(
+        seen.at,
+        gather_restart_evidence(seen),
+        is_rolling=has_rolling_restart_run_since(deployment.directory, seen.at),
+        is_watching=is_watching,
+        is_pd_in_transition=is_pd_in_transition,
+    )
+    restart_states = {} if is_secret else find_restarts_behind_failure(seen, picture.readiness, evidence)
     return Problem(
         ending=ending,
         text=_format_cluster_down(deployment) if is_down else f"{deployment.name} {verdict_words}{waited}: {why}",
@@ -77,9 +95,10 @@ async def explain(cluster: ClusterAccess, picture: ClusterStatus, pace: WaitTimi
         is_down=is_down,
         is_log_telling=culprit is None or _log_is_relevant(culprit),
         other_causes=other_causes,
-        restarting=() if is_secret else restarting,
-        voter_counts=required_voter_counts(picture.observation),
-        checked_at=picture.observation.at,
+        restarting=tuple(sorted(restart_states)),
+        voter_counts=required_voter_counts(seen),
+        checked_at=seen.at,
+        restart_states=restart_states,
     )
 
 

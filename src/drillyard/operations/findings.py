@@ -13,8 +13,8 @@ from drillyard.health.findings.finding import ClusterFinding
 from drillyard.health.findings.rules import find_all
 from drillyard.health.findings.survey import Survey, SurveyedHost, SurveyedMember
 from drillyard.health.report import Problem
-from drillyard.health.restarts import find_members_in_rolling_restart, find_store_evicted_for_restart
-from drillyard.model.deployment import TidbPresence, format_name_option
+from drillyard.health.restarts import MemberEvidence, RestartEvidence, find_states_during_survey
+from drillyard.model.deployment import Deployment, TidbPresence, format_name_option
 from drillyard.model.member import DeployedMember
 from drillyard.model.topology import Role
 from drillyard.operations.explain_failure import fetch_log_tails
@@ -77,15 +77,23 @@ async def survey_cluster(cluster: ClusterAccess, problem: Problem | None) -> Sur
         return known
     await cluster.connect()
     survey = await take_survey(DirectSource(cluster, essential_timeout_s(known)), known)
-    restarting = set(problem.restarting if problem else ())
-    if has_rolling_restart_run_since(deployment.directory, began):
-        restarting |= find_members_in_rolling_restart(deployment.members)
-        survey = replace(survey, unread=())
-    elif not deployment.is_attached:
-        return survey
-    elif problem is None:
-        restarting = find_store_evicted_for_restart(survey, cluster.deployment.members, cluster.clock.now())
-    return replace(survey, members=tuple(replace(one, is_restarting=one.name in restarting) for one in survey.members))
+    is_rolling = has_rolling_restart_run_since(deployment.directory, began)
+    evidence = _gather_restart_evidence(survey, deployment, cluster.clock.now(), is_rolling=is_rolling)
+    states = find_states_during_survey(evidence, problem.restart_states if problem else None)
+    members = tuple(replace(one, restart=states[one.name]) for one in survey.members)
+    return replace(survey, members=members, unread=() if is_rolling else survey.unread)
+
+
+def _gather_restart_evidence(survey: Survey, deployment: Deployment, at: float, *, is_rolling: bool) -> RestartEvidence:
+    processes = {member.name: member for member in deployment.members}
+    members = {
+        one.name: MemberEvidence(
+            one.role, processes[one.name], one.store.is_evicted, one.store.leaders, one.store.last_heartbeat
+        )
+        for one in survey.members
+    }
+    can_move_leaders = bool(survey.settings.get("schedule.leader-schedule-limit"))
+    return RestartEvidence(at, members, is_rolling=is_rolling, can_move_leaders=can_move_leaders)
 
 
 async def _inspect_host(cluster: ClusterAccess, member: DeployedMember) -> SurveyedHost:

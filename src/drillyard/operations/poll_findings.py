@@ -17,7 +17,7 @@ from drillyard.errors import DrillyardError
 from drillyard.health.facts import WaitTiming
 from drillyard.health.incidents import IncidentChange, IncidentEvent
 from drillyard.health.report import ClusterStatus, Problem, ReportOutcome, agreed_pd_leader
-from drillyard.health.restarts import PdTransitionAllowance, find_pds_in_transition, find_restarts_behind_failure
+from drillyard.health.restarts import PdTransitionAllowance
 from drillyard.model.topology import Role
 from drillyard.operations.explain_failure import explain
 from drillyard.operations.findings import collect_findings
@@ -109,12 +109,11 @@ class FindingsPoller:
     async def _survey(self, status: ClusterStatus, confirmed: Collection[str] | None = None) -> FindingsUpdate:
         if is_in_trial(status.deployment.directory):
             return FindingsUpdate(self._cluster.clock.now())
-        problem = await explain_current_state(self._cluster, status)
-        if problem is not None and status.deployment.is_attached:
-            now = self._cluster.clock.monotonic()
-            pds = find_pds_in_transition(status.observation, status.readiness, self._schedule.unchanged_for_s(now))
-            if pds and self._pd_transitions.excuses(now, len(pds)):
-                problem = replace(problem, restarting=problem.restarting or pds)
+        now = self._cluster.clock.monotonic()
+        is_pd_in_transition = status.deployment.is_attached and self._pd_transitions.excuses(
+            status.observation, status.readiness, now, self._schedule.unchanged_for_s(now)
+        )
+        problem = await explain_current_state(self._cluster, status, is_pd_in_transition=is_pd_in_transition)
         findings = await collect_findings(self._cluster, problem)
         has_pd_leader = bool(agreed_pd_leader(status.observation))
         return track_findings(
@@ -122,12 +121,20 @@ class FindingsPoller:
         )
 
 
-async def explain_current_state(cluster: ClusterAccess, status: ClusterStatus) -> Problem | None:
+async def explain_current_state(
+    cluster: ClusterAccess, status: ClusterStatus, *, is_pd_in_transition: bool = False
+) -> Problem | None:
     """Return the problem that `drillyard verify` would report now, or None if all health checks pass."""
     if status.readiness.is_ready:
         return None
     seen = status.observation
     # A member that exited earlier and was restarted is not a cause.
-    now = replace(seen, started=replace(seen.started, since=seen.at))
-    problem = await explain(cluster, replace(status, observation=now), WaitTiming(), ReportOutcome.NOT_READY)
-    return replace(problem, restarting=find_restarts_behind_failure(seen, status.readiness, is_watching=True))
+    current = replace(status, observation=replace(seen, started=replace(seen.started, since=seen.at)))
+    return await explain(
+        cluster,
+        current,
+        WaitTiming(),
+        ReportOutcome.NOT_READY,
+        is_watching=True,
+        is_pd_in_transition=is_pd_in_transition,
+    )

@@ -13,10 +13,13 @@ import pytest
 from drillyard import Cluster
 from drillyard.clients.tikv import RawClient
 from drillyard.errors import WrongState
+from drillyard.model.deployment import Operation
 from drillyard.model.topology import Topology
 from drillyard.operations.findings import collect_findings
 from drillyard.operations.up import verify
 from tests.support.attempts import served
+from tests.support.current_findings import current_findings
+from tests.support.pd_steps import act
 
 
 async def write_until(done: asyncio.Event, endpoints: tuple[str, ...]) -> list[bytes]:
@@ -68,8 +71,25 @@ def test_a_health_check_that_outlasts_the_restart_gives_no_finding(virtual_clust
         seen_during_restart = [problem for problem in problems if problem is not None][-1]
         assert await collect_findings(access, seen_during_restart) == ()
 
-        checked_later = replace(seen_during_restart, checked_at=access.clock.now() + 1)
+        checked_later = replace(seen_during_restart, checked_at=access.clock.now() + 1, restart_states={})
         assert await collect_findings(access, checked_later) != ()
+
+    virtual_cluster(steps)
+
+
+def test_the_restart_of_one_store_fails_the_checks_but_gives_no_finding(virtual_cluster):
+    async def steps(access):
+        idle = next(store for store in await access.pd.stores() if not store.leader_count)
+        name = (await access.store_names())[idle.store_id]
+        await act(access, Operation.RESTART, name)
+        problem = (await verify(access)).trouble
+        assert problem.restarting == (name,)
+        assert await collect_findings(access, problem) == ()
+
+        assert (await verify(access, 60)).is_ready
+        await act(access, Operation.KILL, "pd1")
+        assert (await verify(access)).trouble.restarting == ()
+        assert [finding.subjects for finding in await current_findings(access)] == [("pd1",)]
 
     virtual_cluster(steps)
 

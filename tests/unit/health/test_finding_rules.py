@@ -23,6 +23,7 @@ from drillyard.health.findings.survey import (
     SurveyedMember,
     SurveyedTransaction,
 )
+from drillyard.health.restarts import RestartState
 from drillyard.model.topology import Role
 
 SETTINGS = {"replication.max-replicas": 3, "replication.location-labels": "", "replication.isolation-level": ""}
@@ -238,17 +239,27 @@ def test_risks_that_affect_no_client_yet_are_warnings():
 
 def test_a_restart_excuses_only_its_own_member_and_symptoms():
     def during_restart(*cause):
-        return found(survey({"is_evicted": True}, member={"is_restarting": True}, check_causes=(failed(*cause),)))
+        down = {"restart": RestartState.DOWN}
+        return found(survey({"is_evicted": True}, member=down, check_causes=(failed(*cause),)))
 
     assert during_restart("store-down", "tikv3") == []
     assert during_restart("store-down", "tikv0") == [("store-down", "tikv0")]
     assert during_restart("bad-config", "tikv3") == [("bad-config", "tikv3")]
 
 
+@pytest.mark.parametrize(
+    ("cause", "is_excused"),
+    [("slow-start", True), ("replica-behind", True), ("not-serving", False), ("link-cut", False)],
+)
+def test_a_recent_start_excuses_only_starting_and_catching_up(cause, is_excused):
+    surveyed = survey(member={"restart": RestartState.JUST_STARTED}, check_causes=(failed(cause, "tikv3"),))
+    assert found(surveyed) == ([] if is_excused else [(cause, "tikv3")])
+
+
 def test_a_busy_machine_is_no_finding_while_it_only_slows_a_restart():
     starved = {"check_causes": (failed("cpu-starved", "tikv3"),)}
     assert found(survey(**starved)) == [("cpu-starved", "tikv3")]
-    assert found(survey(member={"is_restarting": True}, **starved)) == []
+    assert found(survey(member={"restart": RestartState.REJOINING}, **starved)) == []
 
 
 def test_a_store_does_not_explain_a_failure_of_pd():

@@ -1,4 +1,4 @@
-"""An orderly restart opens no incident, unless it takes too long."""
+"""Each member has one restart state, and an orderly restart opens no incident unless it takes too long."""
 
 from dataclasses import replace
 
@@ -12,13 +12,24 @@ from drillyard.health.restarts import (
     RESTART_S,
     UNANNOUNCED_PD_RESTART_S,
     PdTransitionAllowance,
-    find_pds_in_transition,
-    find_restarting_members,
+    RestartEvidence,
+    RestartState,
+    find_restart_states,
     find_restarts_behind_failure,
+    find_states_during_survey,
+    gather_restart_evidence,
 )
 from drillyard.model.member import EndedBy
 from drillyard.model.observation import ObservedCount, Probe, ProbeFailure
-from tests.support.readiness_scenes import NOW, healthy_observation, make_process, stores_seen, with_response
+from tests.support.readiness_scenes import (
+    NOW,
+    PDS,
+    healthy_observation,
+    make_process,
+    stores_seen,
+    with_failure,
+    with_response,
+)
 
 
 def exited(name, by, **more):
@@ -32,9 +43,47 @@ def again(name, after_s):
     return with_response(Probe.PROCESS, replace(process, recovered_at=NOW - after_s), name)
 
 
-EVICTED = with_response(Probe.STORES, replace(stores_seen(), evicted=(2,)))
+def attached(name, started_ago_s=3600):
+    return with_response(Probe.PROCESS, make_process(started_at=NOW - started_ago_s, is_attached=True), name)
+
+
+def evicted(*store_ids, leaders=(1, 0, 0)):
+    stores = (replace(store, leader_count=count) for store, count in zip(stores_seen().stores, leaders, strict=True))
+    return with_response(Probe.STORES, replace(stores_seen(), stores=tuple(stores), evicted=store_ids))
+
+
+def failing(probe):
+    return lambda seen: with_failure(seen, seen.readings_for(probe)[-1], ProbeFailure("status", "HTTP 500"))
+
+
+def observe(*changes):
+    seen = healthy_observation()
+    for change in changes:
+        seen = change(seen)
+    return seen
+
+
+def evidence_of(seen, **facts):
+    return RestartEvidence(seen.at, gather_restart_evidence(seen), **facts)
+
+
+def without_none(states):
+    return {name: state for name, state in states.items() if state is not RestartState.NONE}
+
+
+def states_of(*changes, **facts):
+    return without_none(find_restart_states(evidence_of(observe(*changes), **facts)))
+
+
+def behind_failure(*changes, **facts):
+    seen = observe(*changes)
+    return find_restarts_behind_failure(seen, evaluate_health(seen), evidence_of(seen, **facts))
+
+
+EVICTED = evicted(2)
 BACK = exited("tikv1", EndedBy.RESTART, running=True, started_at=NOW)
 LATE = with_response(Probe.PENDING_PEER, ObservedCount(1, (2,), stores=(2,)))
+ATTACHED_PDS = [attached(name) for name in PDS]
 
 
 @pytest.mark.parametrize(
@@ -57,9 +106,7 @@ LATE = with_response(Probe.PENDING_PEER, ObservedCount(1, (2,), stores=(2,)))
     ],
 )
 def test_when_the_incident_opens(changes, key, opens_after_s):
-    seen, state, opened = healthy_observation(), OpenIncidents(), {}
-    for change in changes:
-        seen = change(seen)
+    seen, state, opened = observe(*changes), OpenIncidents(), {}
     for second in range(0, 200, 5):
         state, events = state.apply_observation(replace(seen, at=NOW + second))
         opened |= {event.incident.key: second for event in events}
@@ -68,13 +115,105 @@ def test_when_the_incident_opens(changes, key, opens_after_s):
 
 @pytest.mark.parametrize(
     ("changes", "excused"),
-    [([EVICTED], ("tikv1",)), ([], ()), ([EVICTED, with_response(Probe.MISS_PEER, ObservedCount(1))], ())],
+    [
+        ([EVICTED], {"tikv1": RestartState.REJOINING}),
+        ([], {"tikv1": RestartState.JUST_STARTED}),
+        ([EVICTED, with_response(Probe.MISS_PEER, ObservedCount(1))], {}),
+    ],
 )
-def test_an_attached_store_that_is_still_evicted_may_catch_up_after_its_restart(changes, excused):
-    seen = healthy_observation()
-    for change in (exited("tikv1", EndedBy.UNREACHED, running=True, started_at=NOW - 5), LATE, *changes):
-        seen = change(seen)
-    assert find_restarts_behind_failure(seen, evaluate_health(seen), is_watching=True) == excused
+def test_an_attached_store_may_catch_up_after_its_restart(changes, excused):
+    assert behind_failure(attached("tikv1", started_ago_s=5), LATE, *changes) == excused
+
+
+@pytest.mark.parametrize(
+    ("changes", "excused"),
+    [
+        ([], {"tikv1": RestartState.DOWN}),
+        ([failing(Probe.DATA_PATH)], {}),
+        ([exited("pd2", EndedBy.KILL)], {}),
+    ],
+    ids=["alone", "writes fail", "another member is down"],
+)
+def test_a_failure_is_put_down_to_a_restart_by_one_rule_on_any_cluster(changes, excused):
+    assert behind_failure(exited("tikv1", EndedBy.RESTART), *changes) == excused
+    assert behind_failure(exited("tikv1", EndedBy.UNREACHED), EVICTED, *changes) == excused
+
+
+def test_a_rolling_restart_accounts_for_a_moment_without_service():
+    changes = exited("pd1", EndedBy.RESTART), failing(Probe.TIMESTAMPS)
+    assert behind_failure(*changes, is_rolling=True) == {"pd1": RestartState.DOWN}
+
+
+@pytest.mark.parametrize(
+    ("changes", "expected"),
+    [
+        ([], RestartState.HANDING_OVER),
+        ([exited("tikv1", EndedBy.RESTART)], RestartState.DOWN),
+        ([BACK], RestartState.REJOINING),
+        ([exited("tikv1", EndedBy.KILL)], None),
+        ([exited("tikv1", EndedBy.RESTART, running=True, started_at=NOW, paused=True)], None),
+        ([exited("tikv1", EndedBy.RESTART), exited("tikv2", EndedBy.KILL)], None),
+        ([exited("tikv1", EndedBy.RESTART), lambda seen: replace(seen, at=NOW + RESTART_S)], None),
+    ],
+    ids=["waiting", "down", "back", "killed", "paused afterwards", "second store down", "down for too long"],
+)
+def test_a_store_during_a_rolling_restart(changes, expected):
+    assert states_of(*changes, is_rolling=True).get("tikv1") is expected
+
+
+@pytest.mark.parametrize(
+    ("changes", "expected"),
+    [
+        ([evicted(2, leaders=(9, 9, 9))], {"tikv1": RestartState.HANDING_OVER}),
+        ([evicted(2, leaders=(9, 0, 9))], {}),
+        ([evicted(2, 3, leaders=(9, 9, 9))], {}),
+        ([evicted(2, 3, leaders=(9, 9, 0))], {"tikv1": RestartState.HANDING_OVER}),
+        ([evicted(2, 3), attached("tikv1", 5)], {"tikv1": RestartState.REJOINING}),
+        ([evicted(2), attached("tikv1", -5)], {"tikv1": RestartState.REJOINING}),
+        ([evicted(2), attached("tikv1", -3600)], {}),
+        ([evicted(2, leaders=(9, 9, 9)), exited("tikv1", EndedBy.UNREACHED)], {}),
+    ],
+    ids=[
+        "draining",
+        "drained long ago",
+        "two draining",
+        "draining beside an old eviction",
+        "back beside an old eviction",
+        "clock a little ahead",
+        "clock far ahead",
+        "down before it was drained",
+    ],
+)
+def test_what_an_eviction_says_about_an_attached_store(changes, expected):
+    assert states_of(attached("tikv1"), attached("tikv2"), *changes, can_move_leaders=True) == expected
+
+
+def test_an_eviction_is_no_restart_if_leaders_cannot_move_or_the_store_cannot_be_spared():
+    def without_a_store(seen):
+        return replace(seen, started=replace(seen.started, members=seen.started.members[:-1]))
+
+    draining = attached("tikv1"), evicted(2, leaders=(9, 9, 9))
+    assert states_of(*draining) == {}
+    assert states_of(*draining, without_a_store, can_move_leaders=True) == {}
+
+
+def test_a_member_whose_process_is_unknown_is_not_restarting():
+    assert "tikv2" not in states_of(failing(Probe.PROCESS), is_rolling=True)
+
+
+@pytest.mark.parametrize(
+    ("changes", "when_checked", "expected"),
+    [
+        ([BACK], None, {"tikv1": RestartState.JUST_STARTED}),
+        ([BACK], {}, {}),
+        ([BACK], {"tikv1": RestartState.DOWN}, {"tikv1": RestartState.DOWN}),
+        ([attached("tikv1", 5), EVICTED], {"tikv1": RestartState.JUST_STARTED}, {"tikv1": RestartState.REJOINING}),
+        ([exited("tikv1", EndedBy.KILL)], {"tikv1": RestartState.JUST_STARTED}, {}),
+    ],
+    ids=["checks passed", "another failure", "back since", "eviction seen only now", "killed since"],
+)
+def test_a_survey_combines_its_evidence_with_that_of_the_health_checks(changes, when_checked, expected):
+    assert without_none(find_states_during_survey(evidence_of(observe(*changes)), when_checked)) == expected
 
 
 @pytest.mark.parametrize(("restarted", "opens_after_s"), [("pd1", PD_LEADER_HANDOVER_S), ("tikv1", 1)])
@@ -90,15 +229,34 @@ def test_timestamps_may_pause_briefly_while_pd_members_are_being_restarted(resta
     assert opened == {"pd-unavailable": opens_after_s}
 
 
-@pytest.mark.parametrize(("ago_s", "expected"), [(10, {"pd1"}), (RESTART_S + 1, set())])
+@pytest.mark.parametrize(("ago_s", "expected"), [(10, {"pd1": RestartState.REJOINING}), (RESTART_S + 1, {})])
 def test_an_attached_pd_member_has_time_to_rejoin_after_its_outage(ago_s, expected):
     back = replace(make_process(is_attached=True), started_at=None, recovered_at=NOW - ago_s)
-    seen = with_response(Probe.PROCESS, back, "pd1")(healthy_observation())
-    assert find_restarting_members(replace(seen, at=NOW)) == expected
+    assert states_of(with_response(Probe.PROCESS, back, "pd1"), is_watching=True) == expected
+
+
+def test_only_a_watcher_can_tell_that_an_attached_pd_member_is_restarting():
+    down = exited("pd1", EndedBy.UNREACHED)
+    assert states_of(down, is_watching=True) == {"pd1": RestartState.DOWN}
+    assert states_of(down) == {}
 
 
 @pytest.mark.parametrize(
-    ("failing", "for_s", "is_excused"),
+    ("changes", "excused"),
+    [
+        ([], set(PDS)),
+        ([again("pd1", 40)], {"pd0", "pd2"}),
+        ([exited("pd1", EndedBy.UNREACHED), exited("pd2", EndedBy.UNREACHED)], set()),
+    ],
+    ids=["all running", "second outage", "two down"],
+)
+def test_a_transition_excuses_no_pd_member_whose_outage_is_an_incident(changes, excused):
+    changes = *ATTACHED_PDS, failing(Probe.PD_HEALTH), *changes
+    assert behind_failure(*changes, is_watching=True, is_pd_in_transition=True).keys() == excused
+
+
+@pytest.mark.parametrize(
+    ("probes", "for_s", "is_excused"),
     [
         ([Probe.PD_HEALTH], 5, True),
         ([Probe.PD_HEALTH], UNANNOUNCED_PD_RESTART_S, False),
@@ -106,18 +264,13 @@ def test_an_attached_pd_member_has_time_to_rejoin_after_its_outage(ago_s, expect
         ([], 5, False),
     ],
 )
-def test_a_pd_member_that_fails_requests_is_excused_briefly_while_clients_are_served(failing, for_s, is_excused):
-    healthy = healthy_observation()
-    broken = [healthy.readings_for(probe)[-1] for probe in failing]
-    failure = {"answer": None, "failure": ProbeFailure("status", "HTTP 500")}
-    seen = replace(
-        healthy, readings=tuple(replace(one, **failure) if one in broken else one for one in healthy.readings)
-    )
-    assert bool(find_pds_in_transition(seen, evaluate_health(seen), for_s)) == is_excused
+def test_a_pd_member_that_fails_requests_is_excused_briefly_while_clients_are_served(probes, for_s, is_excused):
+    seen = observe(*map(failing, probes))
+    assert PdTransitionAllowance().excuses(seen, evaluate_health(seen), 0, for_s) == is_excused
 
 
 def test_a_pd_member_that_keeps_failing_is_not_excused_until_it_has_been_stable():
-    allowance = PdTransitionAllowance()
-    excused_at = [at for at in range(0, 1000, 20) if allowance.excuses(at, 3)]
+    allowance, seen = PdTransitionAllowance(), observe(failing(Probe.PD_HEALTH))
+    excused_at = [at for at in range(0, 1000, 20) if allowance.excuses(seen, evaluate_health(seen), at, 0)]
     assert excused_at == list(range(0, int(3 * RESTART_S), 20))
-    assert allowance.excuses(1000 + REPEATED_OUTAGE_S, 3)
+    assert allowance.excuses(seen, evaluate_health(seen), 1000 + REPEATED_OUTAGE_S, 0)

@@ -20,6 +20,7 @@ from drillyard.health.findings import (
 from drillyard.health.findings.finding import ClusterFinding, Severity
 from drillyard.health.findings.rule import Rule
 from drillyard.health.findings.survey import Survey
+from drillyard.health.restarts import RestartState
 
 RULES: tuple[Rule, ...] = tuple(
     rule
@@ -27,9 +28,11 @@ RULES: tuple[Rule, ...] = tuple(
     for rule in topic.RULES
 )
 _MEMBER_IS_DOWN = ("store-down", "store-disconnected", "pd-down", "killed", "stopped")
+_START_SYMPTOMS = ("slow-start", "replica-behind")
 _RESTART_SYMPTOMS = (
-    *("stopped", "store-down", "store-disconnected", "pd-down", "not-serving", "slow-start", "replica-behind"),
-    *("link-cut", "pd-no-leader", "pd-leader-unreachable", "leaders-evicted", "cpu-starved", coverage.INCOMPLETE),
+    *_START_SYMPTOMS,
+    *("stopped", "store-down", "store-disconnected", "pd-down", "not-serving", "link-cut", "pd-no-leader"),
+    *("pd-leader-unreachable", "leaders-evicted", "cpu-starved", coverage.INCOMPLETE),
 )
 _PD_CTL_BY_CHECK: dict[str, str] = {
     HealthCheck.PD_QUORUM: "health",
@@ -63,8 +66,14 @@ def find_all(survey: Survey) -> tuple[ClusterFinding, ...]:
 
 
 def _is_due_to_restart(survey: Survey, finding: ClusterFinding) -> bool:
-    restarting = {member.name for member in survey.members if member.is_restarting}
-    return finding.cause in _RESTART_SYMPTOMS and bool(finding.subjects) and restarting.issuperset(finding.subjects)
+    explained = {member.name for member in survey.members if finding.cause in _symptoms_of(member.restart)}
+    return bool(finding.subjects) and explained.issuperset(finding.subjects)
+
+
+def _symptoms_of(state: RestartState) -> tuple[str, ...]:
+    if state is RestartState.JUST_STARTED:
+        return _START_SYMPTOMS
+    return _RESTART_SYMPTOMS if state.is_in_progress else ()
 
 
 def _without_symptoms(found: Symptoms) -> Symptoms:

@@ -12,6 +12,7 @@ from typing import Any
 
 from drillyard.health.causes.cause import Cause
 from drillyard.health.findings.metrics import IS_ETCD_LEADER, NO_METRICS, MetricWindow
+from drillyard.health.restarts import RestartState
 from drillyard.model.topology import Role
 
 
@@ -31,6 +32,7 @@ class StoreRecord:
     is_low_on_space: bool = False
     has_room_to_grow: bool = False  # as on a large disk that other programs share
     is_evicted: bool = False  # its leaders were evicted on request, not automatically by PD
+    last_heartbeat: float = 0.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +52,7 @@ class SurveyedMember:
     address: str = ""
     url: str = ""  # of its HTTP API
     is_active: bool = True  # running and not paused
-    is_restarting: bool = False  # in an orderly way; see `health/restarts.py`
+    restart: RestartState = RestartState.NONE
     is_unread: bool = False  # it is active, but did not send its metrics
     tls_paths: tuple[str, ...] = ()  # CA, certificate, private key
     version: str = ""

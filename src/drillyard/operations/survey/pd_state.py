@@ -86,6 +86,7 @@ async def _read_stores(source: SurveySource) -> dict[ObservedStore, StoreRecord]
             state=store.state,
             labels={label["key"]: label["value"] for label in entry["store"].get("labels") or ()},
             leaders=store.leader_count,
+            last_heartbeat=store.last_heartbeat,
             leader_weight=float(status.get("leader_weight", 1)),
             region_weight=float(status.get("region_weight", 1)),
             slow_score=int(status.get("slow_score", 1)),
