@@ -1,4 +1,7 @@
-"""Inject each fault kind into a running cluster, observe its effect independently, and check that healing undoes it."""
+"""Inject faults into server processes, observe their effects independently, and check that healing undoes them.
+
+`virtual/test_fault_symptoms.py` covers every fault kind on virtual time.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,6 @@ import pytest
 
 from drillyard.actions.executor import ActionExecutor
 from drillyard.actions.requests import ActionResult, Outcome
-from drillyard.faults.kinds import KINDS
 from drillyard.faults.ledger import FaultState
 from drillyard.health.audit_log import parse_audit_line
 from drillyard.model.audited_request import AuditedRequest
@@ -251,24 +253,3 @@ def lock_at(faults: Faults, key: bytes) -> kvrpcpb.LockInfo:
     answer = call(address, TIKV.KvGet, request)
     assert not answer.HasField("region_error"), answer
     return answer.error.locked
-
-
-def test_every_kind_has_a_test() -> None:
-    tested = {
-        "kill",
-        "pause",
-        "stutter",
-        "latency",
-        "cut",
-        "packet-loss",
-        "low-space",
-        "slow-disk",
-        "evict-leaders",
-        "lock-left",
-    }
-    tested |= {"wipe", "wrong-data-dir", "batch"}  # in test_data_and_jobs.py
-    tested |= {"growing-logs"}  # in drills/test_shifts.py
-    tested |= {"corrupt", "job", "host-down", "take-port", "old-logs", "block-port"}  # in test_data_and_jobs.py
-    tested |= {"growing-logs"}  # in drills/test_shifts.py
-    tested |= {"memory-limit", "slow-start", "clock-ahead", "wipe-pd", "safe-point"}  # in virtual/test_fault_kinds.py
-    assert set(KINDS) == tested

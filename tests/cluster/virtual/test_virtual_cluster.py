@@ -10,9 +10,6 @@ from drillyard.actions.requests import Outcome, Policy
 from drillyard.api import ClusterOptions, Yard
 from drillyard.drills.trial.state_reader import StateReader
 from drillyard.errors import Misuse, WrongState
-from drillyard.faults import inject
-from drillyard.faults.fault import Fault
-from drillyard.faults.kinds import KINDS
 from drillyard.health.report import ReportOutcome
 from drillyard.model.deployment import Operation
 from drillyard.model.member import EndedBy
@@ -23,9 +20,6 @@ from drillyard.operations.scale import scale
 from drillyard.operations.up import verify
 from drillyard.watch.watcher import watch_cluster
 from tests.support.virtual_cluster import on_virtual_cluster
-
-TARGETS = {"lock-left": "usertable:", "batch": "usertable:", "job": "export", "block-port": "pd1"}
-WITH_OWN_SET_UP = ("memory-limit", "wipe-pd", "clock-ahead")  # in test_fault_kinds.py
 
 
 async def act(cluster, member, operation):
@@ -109,18 +103,6 @@ def test_members_end_as_processes_do(virtual_cluster):
         assert early.exit.text == "SIGTERM"
         with pytest.raises(WrongState, match="is not running"):
             await act(cluster, "tikv1", Operation.KILL)
-
-    virtual_cluster(steps)
-
-
-@pytest.mark.parametrize("kind", [kind for kind in KINDS if kind not in WITH_OWN_SET_UP])
-def test_each_fault_has_its_effect_and_is_undone(virtual_cluster, kind):
-    async def steps(cluster):
-        [leader] = [store.store_id for store in await cluster.pd.stores() if store.leader_count]
-        target = TARGETS.get(kind) or (await cluster.store_names())[leader]
-        async with inject.temporary_fault(cluster, Fault(kind, target, {})) as fault:
-            assert fault.effect
-        assert (await verify(cluster, 60)).ending is ReportOutcome.OK
 
     virtual_cluster(steps)
 
