@@ -37,7 +37,8 @@ member is always reported, and so are two members of one role that are down toge
 Any other restart gives no finding only if clients are served and no other member is at fault. The member has two
 minutes to return. For two minutes after its start, `slow-start` and `replica-behind` are not reported.
 
-On an attached cluster, a store that is down counts as restarting only if its leaders were evicted first. Between the
+On an attached cluster, a store that is down counts as restarting only if its leaders were evicted first. Without an
+eviction, a recent start may be part of a crash loop, so it excuses only replicas that are catching up. Between the
 end of an eviction and the store's restart, `leaders-evicted` can appear. Nothing announces the restart of a PD member,
 so `watch` allows it 30 s, but a single `verify` reports it. `watch` makes no allowance for a member that goes down a
 second time within ten minutes. A PD member that stays up but fails requests on and off is reported after at most two

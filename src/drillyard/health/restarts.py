@@ -183,6 +183,8 @@ def find_restarts_behind_failure(seen: Observation, readiness: Readiness, eviden
         return {name: state for name, state in states.items() if state.was_interrupted}
     if failed_writes(seen) or any(one.failure for one in seen.readings_for(Probe.TIMESTAMPS)):
         return {}
+    if readiness.first_closed is None or readiness.first_closed.gate is not HealthCheck.REPLICATED:
+        states = {name: state for name, state in states.items() if not _may_have_crashed(evidence.members[name], state)}
     at_fault = {name for verdict in readiness.verdicts for name in verdict.members}
     if not at_fault and not has_too_few_replicas(seen):  # PD's count of lagging replicas names no member
         at_fault = set(lag_reported_by_pd(seen))
@@ -190,6 +192,11 @@ def find_restarts_behind_failure(seen: Observation, readiness: Readiness, eviden
     if evidence.is_pd_in_transition:  # the other PD members forward requests to it, so any of them can be blamed
         behind |= {name: state for name, state in states.items() if evidence.members[name].role is Role.PD}
     return behind
+
+
+def _may_have_crashed(member: MemberEvidence, state: RestartState) -> bool:
+    """An attached store in a crash loop has always just started, so that alone excuses only lagging replicas."""
+    return state is RestartState.JUST_STARTED and member.process is not None and member.process.is_attached
 
 
 def find_states_during_survey(evidence: RestartEvidence, behind_failure: RestartStates | None) -> RestartStates:

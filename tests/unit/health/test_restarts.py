@@ -125,6 +125,12 @@ def test_an_attached_store_may_catch_up_after_its_restart(changes, excused):
     assert behind_failure(attached("tikv1", started_ago_s=5), LATE, *changes) == excused
 
 
+def test_a_recent_start_does_not_excuse_an_attached_store_that_pd_has_lost():
+    first, second, third = stores_seen().stores
+    lost = replace(stores_seen(), stores=(first, replace(second, state="Disconnected"), third))
+    assert behind_failure(attached("tikv1", started_ago_s=5), with_response(Probe.STORES, lost)) == {}
+
+
 @pytest.mark.parametrize(
     ("changes", "excused"),
     [
