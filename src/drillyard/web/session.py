@@ -19,6 +19,7 @@ from drillyard.actions.requests import ActionResult
 from drillyard.drills.trial.public_view import read_trial_status
 from drillyard.errors import DrillyardError
 from drillyard.faults import ledger
+from drillyard.health.causes.catalogue import CAUSES
 from drillyard.health.causes.cause import UNKNOWN
 from drillyard.health.incidents import IncidentChange, IncidentEvent
 from drillyard.health.outage import ServiceGap
@@ -189,6 +190,8 @@ class DashboardSession:
         may_answer = trial is not None and bool(human.find_session_url(self._cluster.home, self._name))
         self.had_human_operator |= may_answer
         causes = human.find_drill_causes(self._cluster.home, self._name) if may_answer else {}
+        if causes.keys() >= CAUSES.keys():  # the page already has these
+            causes = {name: about for name, about in causes.items() if name not in CAUSES}
         self._data = replace(self._data, trial=trial, may_answer=may_answer, causes=causes)
 
     def _read_load_and_ledger(self, feed: LoadStatsReader) -> None:

@@ -92,7 +92,7 @@ class DashboardData:
     may_act: bool = False
     trial: PublicTrialStatus | None = None
     may_answer: bool = False  # True if the trial has a human operator
-    causes: dict[str, str] = field(default_factory=dict)  # the causes that a human operator may submit
+    causes: dict[str, str] = field(default_factory=dict)  # the trial's own causes, for a human operator
     findings: tuple[ClusterFinding, ...] | None = ()  # None until they have been collected
     surveyed_problem: Problem | None = None  # the failed health check when the findings were collected
     is_large: bool = False  # the cluster has more regions than the health checks list

@@ -44,8 +44,7 @@ async function submit(path, name, given = {}) {
 }
 
 function causePicker(meanings) {
-  const ownCauses = Object.keys(state.causes).filter(name => !Object.hasOwn(CATALOGUE.causes, name))
-  const groups = Object.entries({ ...CATALOGUE.cause_groups, Other: [...CATALOGUE.cause_groups.Other, ...ownCauses].sort() })
+  const groups = Object.entries({ ...CATALOGUE.cause_groups, Other: [...CATALOGUE.cause_groups.Other, ...Object.keys(state.causes)].sort() })
     .map(([group, names]) => [group, names.filter(name => startsWords(`${group} ${name} ${meanings[name]}`, answer.search))])
     .filter(([, names]) => names.length)
   const choose = name => { answer.cause = name; ui.focus = '.subjects input'; document.querySelector('aside').scrollTop = 0 }
