@@ -47,6 +47,7 @@ class CampaignTrial:
 
     @property
     def is_counted(self) -> bool:
+        """True if the trial was graded. False for any void trial, even an unavailable one that counts as 0."""
         return self.result.grade.result is not GradeResult.VOID
 
     @property
@@ -58,7 +59,8 @@ class CampaignTrial:
 class OperatorStats:
     """Statistics for a set of trials by one operator.
 
-    Void (invalid) trials are included in token usage and cost, but excluded from pass rates, scores and times.
+    Void (invalid) trials are included in token usage and cost. They are excluded from pass rates, scores and times,
+    except for the `unavailable` ones, which count as failed with a score of 0.
     """
 
     trials: Sequence[CampaignTrial]
@@ -85,12 +87,11 @@ class OperatorStats:
     @property
     def unavailable(self) -> int:
         """The number of void trials whose last attempt met an outage of the operator's model provider."""
-        return sum(trial.result.grade.is_unavailable for trial in self.trials)
+        return self.total.unavailable
 
     def is_below(self, rate: float) -> bool:
-        """True if the pass rate is below `rate` when the `unavailable` trials count as not passed."""
-        trials = self.total.counted + self.unavailable
-        return trials > 0 and self.total.passed / trials < rate
+        """True if there is a pass rate and it is below `rate`."""
+        return self.pass_rate is not None and self.pass_rate < rate
 
     @cached_property
     def confidence_interval(self) -> tuple[float, float]:
@@ -99,7 +100,7 @@ class OperatorStats:
 
     @property
     def mean_score(self) -> float | None:
-        """The mean of the drills' mean scores, or None if there is no valid trial or one of them has no score."""
+        """The mean of the drills' mean scores, or None if no trial counts or one of them has no score."""
         return self.total.mean_score
 
     @property
@@ -112,9 +113,8 @@ class OperatorStats:
         return statistics.pass_hat_k(self.pass_counts_per_drill, k)
 
     def score_counts(self, name: str) -> statistics.Group:
-        """Return (passed, graded) trial counts for the named score."""
-        scores = [score for trial in self.trials if (score := getattr(trial.result.grade, name))]
-        return sum(one.passed for one in scores), len(scores)
+        """Return (passed, counted) trial counts for the named sub-score."""
+        return statistics.count_sub_score((getattr(one.result.grade, name) for one in self.trials), self.unavailable)
 
     @property
     def median_calls(self) -> float | None:
@@ -169,7 +169,7 @@ class CampaignSummary:
 
     @cached_property
     def max_k(self) -> int:
-        """The largest k for which pass^k is reported: the median number of valid trials per drill."""
+        """The largest k for which pass^k is reported: the median number of counted trials per drill."""
         return median_low(
             [size for operator in self.operators.values() for _, size in operator.pass_counts_per_drill] or [1]
         )

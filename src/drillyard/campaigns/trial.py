@@ -44,6 +44,7 @@ from drillyard.campaigns.records import (
 from drillyard.drills import catalogue, operator_output, run
 from drillyard.drills.grading import Grade, GradeResult, TrialTimes
 from drillyard.drills.reports.html_report import render_report
+from drillyard.drills.reports.statistics import is_excluded
 from drillyard.drills.reports.text_report import TapePrinter
 from drillyard.drills.trial.external_changes import OUTSIDE
 from drillyard.drills.trial.options import TrialOptions
@@ -173,7 +174,7 @@ async def _run_in_own_home(job: TrialJob, operator: Operator | None, shared: Pat
             options=build_trial_options(job.terms),
         )
         trial = await run.run_drill(OperationContext.for_home(home), order)
-        if trial.grade.result is GradeResult.VOID and not trial.grade.is_unavailable:
+        if is_excluded(trial.grade):
             check_space_for_trials(shared)
         return _build_result_files(job, order.operator, trial, CLOCK.monotonic() - began)
 

@@ -45,6 +45,7 @@ from drillyard.clients.http import HttpClient
 from drillyard.drills import catalogue
 from drillyard.drills.grading import GradeResult
 from drillyard.drills.reports.score_text import score_lines
+from drillyard.drills.reports.statistics import is_excluded
 from drillyard.drills.rulesets.contract.reports import reporter_for
 from drillyard.drills.rulesets.contract.trials import trial_rules_for
 from drillyard.drills.run import create_tape_file, tapes_directory
@@ -260,10 +261,10 @@ def grade(reward: str = PASS_REWARD) -> Scorer:
         metadata |= {name: getattr(result, name) for name in ("seed", "suite", "drill_hash", "isolation", "calls")}
         metadata |= {"runtime": result.terms.runtime, "tape": str(tape)}
         about = {"answer": found.closing, "explanation": "\n".join(found.reasons), "metadata": metadata}
-        if found.result is GradeResult.VOID:
+        if is_excluded(found):
             return Score.unscored(**about)
         if reward == SCORE_REWARD:
-            return Score(value=found.score, **about)
+            return Score(value=trial_metrics(found)["score"], **about)
         return Score(value=CORRECT if found.result is GradeResult.PASSED else INCORRECT, **about)
 
     return score
@@ -278,7 +279,7 @@ def details() -> Scorer:
 
     async def score(state: TaskState, target: Target) -> Score:
         result, _ = await _finish_trial(state)
-        if result.grade.result is GradeResult.VOID:
+        if is_excluded(result.grade):
             return Score.unscored()
         lines = score_lines(result.grade, reporter_for(_trials[state.uuid].drill.expected))
         return Score(value=trial_metrics(result.grade), explanation="\n".join(lines))

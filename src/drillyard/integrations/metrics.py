@@ -10,9 +10,9 @@ PASS_REWARD, SCORE_REWARD = "pass", "score"  # the choices for a harness's main 
 
 
 def trial_metrics(grade: Grade) -> dict[str, float]:
-    """Return each of `METRICS`, from 0 to 1, for a trial that is not void.
+    """Return each of `METRICS`, from 0 to 1, for a trial that is not excluded.
 
-    If the operator made the trial abort, the sub-scores that could not be graded count as 0.
+    If the operator made the trial abort or gave it up, the sub-scores that could not be graded count as 0.
     """
     sub_scores = {name: float(bool((one := getattr(grade, name)) and one.passed)) for name in SUB_SCORES}
     return {"passed": float(grade.result is GradeResult.PASSED), "score": grade.score or 0.0, **sub_scores}

@@ -1,12 +1,15 @@
 """Tests how a campaign treats provider outages, crashes and a full disk."""
 
 import errno
+from xml.etree import ElementTree
 
 import pytest
 from made_campaigns import files_of, new_passes, plan_of, run
 
 from drillyard.campaigns.campaign_run import CampaignStopped
 from drillyard.campaigns.merging import summarise
+from drillyard.campaigns.reports.exports import render_junit, summary_to_json
+from drillyard.campaigns.reports.html_report import render_campaign_report
 from drillyard.campaigns.reports.text_report import format_text_report
 from drillyard.drills.grading import Grade, GradeResult, TrialTimes
 from drillyard.errors import OutOfDiskSpace
@@ -26,9 +29,28 @@ def test_an_unavailable_trial_is_shown_and_fails_the_threshold(tmp_path):
     run(tmp_path, plan_of(["new"], 2, 1), lambda job: unavailable(job) if job.drill.name == "d0" else new_passes(job))
     summary = summarise([tmp_path])
     stats, text = summary.operators["new"], "\n".join(format_text_report(summary))
-    assert (stats.pass_rate, stats.unavailable, stats.is_below(0.6), stats.is_below(0.5)) == (1.0, 1, True, False)
+    assert (stats.pass_rate, stats.unavailable, stats.is_below(0.6), stats.is_below(0.5)) == (0.5, 1, True, False)
     assert "2 void attempts (retried): new on d0: the provider was unavailable" in text
     assert "crashed" not in text
+
+
+def test_unavailable_trials_count_as_zero_and_other_void_trials_do_not(tmp_path):
+    def attempt(job):
+        return unavailable(job) if job.drill.name == "d0" else files_of(job, job.drill.name == "d1" or None)
+
+    summary = summarise([run(tmp_path, plan_of(["new"], 3, 2), attempt, max_errors=0)])
+    [found] = summary_to_json(summary)["operators"]
+    counts = {"passed": 2, "counted": 4, "void": 4, "unavailable": 2}
+    assert (counts | {"rate": 0.5, "mean_score": 0.5, "pass_k": {"1": 0.5, "2": 0.5}}).items() <= found.items()
+    assert found["interval"] == pytest.approx((0.095, 0.905), abs=0.001)
+    assert (found["scores"]["diagnosis"], found["times"]["restored"]["never"]) == ({"passed": 2, "graded": 4}, 2)
+    [suite] = ElementTree.fromstring(render_junit(summary))
+    assert (suite.get("failures"), suite.get("errors")) == ("0", "4")
+    for report in ("\n".join(format_text_report(summary)), render_campaign_report(summary, str)):
+        assert "0/2 (0.000), 2 unavailable" in report
+        assert "unavailable trials, counted as 0" in report
+        assert "Rerun new on d0 (2 trials)." in report
+        assert f"campaign run FILE --output {tmp_path} --rerun-void" in report
 
 
 def test_each_rerun_gives_three_more_attempts(tmp_path):

@@ -23,6 +23,7 @@ from drillyard.model.tape import (
     UNDONE,
     ActionEvent,
     ConsentEvent,
+    CrashEvent,
     FaultEvent,
     LoadEvent,
     RestartCheckEvent,
@@ -203,6 +204,17 @@ def test_several_trials_are_compared() -> None:
     )
     assert sorted(page.all("href")) == sorted(f"#{one}" for one in page.all("id"))
     assert [found for name, found in page.elements if name == "details" and "open" in found] == []
+
+
+def test_an_unavailable_trial_counts_as_zero_once_and_only_until_it_is_rerun() -> None:
+    first, *rest = tape()
+    crash = CrashEvent(at=11, error="exit code 75", is_unavailable=True)
+    given_up = [one for one in tape(crash)[1:] if one.kind not in (TapeEventKind.DIAGNOSIS, TapeEventKind.CLAIM)]
+    tapes = [(replace(first, seed=seed), *given_up) for seed in (1, 2, 2, 2)] + [(replace(first, seed=1), *rest)]
+    assert_in_order(
+        Page(render_report(tapes)).text,
+        *("rules passed 1 of 2 trials, 1 unavailable", "unavailable in 1 trial.", "diagnosis1 of 2", "counted as 01"),
+    )
 
 
 def test_terminal_table_has_total() -> None:

@@ -148,11 +148,12 @@ def render_junit(summary: CampaignSummary) -> str:
         missing[key.operator].append(key)
     for label, figures in summary.operators.items():
         total, name = figures.total, escape_unprintable(label)
-        counts = {"tests": len(figures.trials) + len(missing[label]), "failures": total.counted - total.passed}
+        failures = total.counted - total.passed - total.unavailable
+        counts = {"tests": len(figures.trials) + len(missing[label]), "failures": failures}
         counts["errors"] = total.void + len(missing[label])
         suite = SubElement(root, "testsuite", {key: str(count) for key, count in counts.items()}, name=name)
         settings = dict(trial_settings(CampaignSummary({label: figures}, summary.drills)))
-        _add_properties(suite, {**settings, "mean_score": figures.mean_score})
+        _add_properties(suite, {**settings, "mean_score": figures.mean_score, "unavailable": total.unavailable or None})
         for trial in figures.trials:
             case = _add_test_case(suite, trial.key, trial.result.wall_s)
             if trial.is_counted:

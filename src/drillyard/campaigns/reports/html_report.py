@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from drillyard.campaigns.reports import html_trials, text_report
 from drillyard.campaigns.summary import CampaignSummary, OperatorStats
-from drillyard.drills.reports.text_summary import format_score_cell
+from drillyard.drills.reports.text_summary import format_score_cell, format_void_suffix
 from drillyard.html.markup import Html, app_bar, el, key_value_table, link, page, section, table
 
 STYLE = """
@@ -40,6 +40,7 @@ def render_campaign_report(summary: CampaignSummary, href: html_trials.Href) -> 
     voids = [el("li", one) for one in text_report.format_void_attempts(summary)]
     comparisons = [el("li", text) for text in text_report.describe_comparisons(summary)]
     crashes = "\n".join(text_report.format_operator_crashes(summary))
+    reruns = "\n".join(text_report.describe_reruns(summary))
     hashes = {trial.key.drill: trial.result.drill_hash for trial in summary.trials}
     return page(
         title,
@@ -48,6 +49,7 @@ def render_campaign_report(summary: CampaignSummary, href: html_trials.Href) -> 
         ),
         el("h1", title),
         el("p", missing, class_="warn") if (missing := text_report.describe_missing_results(summary)) else "",
+        el("pre", reruns, class_="block warn") if reruns else "",
         section("Ranking", "ranking", _render_ranking(summary), el("p", _RANKING_NOTE, class_="soft")),
         el("pre", crashes, class_="block warn") if crashes else "",
         section("Comparisons", "comparisons", el("ul", *comparisons)) if comparisons else "",
@@ -80,8 +82,9 @@ def _render_ranking(summary: CampaignSummary) -> Html:
             _render_interval(figures.mean_score, figures.score_interval, format_score_cell),
             _render_interval(figures.pass_rate, figures.confidence_interval, text_report.format_percent),
         )
-        void = el("div", f"{figures.total.void} void", class_="warn") if figures.total.void else ""
-        rows.append(el("tr", el("th", f"{rank}. {label}", void), *cells))
+        void = format_void_suffix(figures.total).removeprefix(", ")
+        note = el("div", void, class_="warn") if void else ""
+        rows.append(el("tr", el("th", f"{rank}. {label}", note), *cells))
     return table(("operator", "mean score", "pass rate"), rows, "ranking")
 
 

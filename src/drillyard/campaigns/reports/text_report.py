@@ -2,19 +2,23 @@
 
 from __future__ import annotations
 
+import shlex
 import unicodedata
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from hashlib import sha256
+from pathlib import PurePath
 
 from drillyard.campaigns.records import OUTPUT, CampaignSettings, TrialResult
 from drillyard.campaigns.summary import SCORES, CampaignSummary, OperatorComparison, OperatorStats
 from drillyard.drills.reports.statistics import BETTER, MIN_DRILLS, OWN_DETECTION, TOO_FEW, WORSE, ScoreComparison
 from drillyard.drills.reports.text_summary import (
     CONFIDENCE_LABEL,
+    describe_unavailable,
     format_median,
     format_pass_count,
     format_score_cell,
+    format_void_suffix,
     score_rows,
 )
 from drillyard.model.plurals import format_count
@@ -45,7 +49,7 @@ def format_matrix_cell(figures: OperatorStats | None) -> str:
     if figures is None:
         return "not run"
     total, score = figures.total, format_score_cell(figures.mean_score)
-    return f"{total.passed}/{total.counted}" + f" ({score})" * bool(score) + f", {total.void} void" * bool(total.void)
+    return f"{total.passed}/{total.counted}" + f" ({score})" * bool(score) + format_void_suffix(total)
 
 
 def statistics_rows(summary: CampaignSummary) -> list[list[str]]:
@@ -75,7 +79,6 @@ def _statistics_column(figures: OperatorStats, k: int) -> dict[str, str]:
         **{f"{way} tokens": "" if n is None else f"{n:,}" for way, n in zip(("input", "output"), tokens, strict=True)},
         "cost": "" if cost is None else f"{cost:,.4g}" if cost < 1 else f"{cost:,.2f}",
         "void (invalid) trials": str(total.void),
-        "of which provider unavailable": str(figures.unavailable or ""),
         "void attempts that were retried": str(sum(len(trial.earlier) for trial in figures.trials) or ""),
     }
 
@@ -139,6 +142,21 @@ def _describe_pass_rates(one: OperatorComparison) -> str:
         if drills and outcome != one.verdict:
             sentences.append(f"However, {winner} is significantly better on {', '.join(drills)}.")
     return " ".join(sentences)
+
+
+def describe_reruns(summary: CampaignSummary) -> Iterator[str]:
+    """Yield the lines that list the unavailable trials, and say how they count and how to rerun them."""
+    if not (trials := [trial for trial in summary.trials if trial.result.grade.is_unavailable]):
+        return
+    yield describe_unavailable(len(trials))
+    for label, figures in summary.operators.items():
+        counts = {drill: one.unavailable for drill, one in figures.by_drill.items() if one.unavailable}
+        if counts:
+            listed = ", ".join(f"{drill} ({format_count(count, 'trial')})" for drill, count in counts.items())
+            yield f"Rerun {label} on {listed}."
+    yield "To do so, repeat the campaign's command with --rerun-void:"
+    for folder in dict.fromkeys(PurePath(trial.folder).parent.parent for trial in trials):
+        yield f"  drillyard campaign run FILE --output {shlex.quote(str(folder))} --rerun-void"
 
 
 def format_void_attempts(summary: CampaignSummary) -> Iterator[str]:
@@ -245,7 +263,7 @@ def format_text_report(summary: CampaignSummary) -> Iterator[str]:
     yield from _align_columns([["drill: passed (score)", *labels], *cells, [""], *statistics_rows(summary)])
     yield ""
     troubles = *format_operator_crashes(summary), *format_void_attempts(summary), describe_missing_results(summary)
-    sentences = *describe_comparisons(summary), *troubles, STATISTICS_NOTE
+    sentences = *describe_reruns(summary), *describe_comparisons(summary), *troubles, STATISTICS_NOTE
     yield from map(escape_unprintable, filter(None, sentences))
     yield from (escape_unprintable(f"{name}: {value}") for name, value in labelled_trial_settings(summary))
 

@@ -506,7 +506,7 @@ def _report_trials(command: CommandRun, trials: Sequence[GradedTrial], retried: 
     """Print the summary of several trials and return the exit code."""
     from drillyard.drills.reports.drill_labels import label_drills
     from drillyard.drills.reports.statistics import GroupKey, summarise_by_drill, summarise_grades
-    from drillyard.drills.reports.text_summary import summary_table_lines
+    from drillyard.drills.reports.text_summary import describe_unavailable, summary_table_lines
     from drillyard.output import console
 
     labels = label_drills([trial.trial for trial in trials])
@@ -515,6 +515,10 @@ def _report_trials(command: CommandRun, trials: Sequence[GradedTrial], retried: 
     def print_as_text() -> None:
         for line in summary_table_lines(grades):
             console.print_line(line)
+        if unavailable := [one.trial for one in trials if one.grade.is_unavailable]:
+            listed = ", ".join(f"{one.drill} (--seed {one.seed})" for one in unavailable)
+            console.print_line(describe_unavailable(len(unavailable)))
+            console.print_line(f"Rerun with `drill run` and the same operator: {listed}")
         if retried:
             console.print_line(f"attempts repeated because the model provider was unavailable: {len(retried)}")
         console.print_line(f"tapes: {trials[0].tape.parent}")
@@ -539,7 +543,7 @@ def _report_trials(command: CommandRun, trials: Sequence[GradedTrial], retried: 
 
 
 def _statistics_to_json(found: Campaign) -> dict[str, object]:
-    counts = {"passed": found.passed, "counted": found.counted, "void": found.void}
+    counts = {"passed": found.passed, "counted": found.counted, "void": found.void, "unavailable": found.unavailable}
     return {**counts, "interval": list(found.interval), **found.score_fields()}
 
 

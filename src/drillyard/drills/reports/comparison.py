@@ -4,14 +4,24 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+from drillyard.drills.grading import GradeResult
 from drillyard.drills.reports.plots import Axis, plot_row
-from drillyard.drills.reports.statistics import OWN_DETECTION, Campaign, GroupKey, MilestoneTimes, summarise_grades
+from drillyard.drills.reports.statistics import (
+    OWN_DETECTION,
+    Campaign,
+    GroupKey,
+    MilestoneTimes,
+    count_sub_score,
+    summarise_grades,
+)
 from drillyard.drills.reports.text_summary import (
     CONFIDENCE_LABEL,
+    describe_unavailable,
     format_pass_count,
     format_pass_rate,
     format_rate_interval,
     format_time_statistics,
+    format_void_suffix,
     score_rows,
 )
 from drillyard.drills.reports.trial_sections import render_sections as trial_sections
@@ -37,12 +47,14 @@ def report_title(trials: Trials) -> str:
         return f"{len(operators)} operators, {format_count(len(drills), 'drill')}, {len(trials)} trials"
     found = _summarise(trials)
     return (
-        f"{operators[0]} passed {format_pass_count(found)} trial{'s' * (found.counted != 1)}{_format_void_count(found)}"
+        f"{operators[0]} passed {format_pass_count(found)} trial{'s' * (found.counted != 1)}{format_void_suffix(found)}"
     )
 
 
 def render_sections(trials: Trials) -> Iterator[Html]:
     yield el("header", el("h1", report_title(trials)), class_="head plain")
+    if unavailable := describe_unavailable(_summarise(trials).unavailable):
+        yield el("p", unavailable, class_="warn")
     about = (
         "Each cell shows how many trials passed, excluding void (invalid) trials. Totals are comparable only if "
         "the operators ran the same drills."
@@ -75,15 +87,24 @@ def _filter_trials(trials: Trials, operator: str, drill: str | None = None) -> l
 
 
 def _summarise(trials: Trials) -> Campaign:
-    return summarise_grades([(GroupKey.from_header(trial.header, trial.drill), trial.grade) for trial in trials])
+    kept = _without_repeated_attempts(trials)
+    return summarise_grades([(GroupKey.from_header(trial.header, trial.drill), trial.grade) for trial in kept])
+
+
+def _without_repeated_attempts(trials: Trials) -> Iterator[TrialReportView]:
+    """Skip the unavailable attempts at a trial that was graded in the end. Otherwise keep only one of them."""
+    keys = [(trial.operator, trial.drill, trial.header.seed) for trial in trials]
+    counted = {key for key, trial in zip(keys, trials, strict=True) if trial.grade.result is not GradeResult.VOID}
+    for key, trial in zip(keys, trials, strict=True):
+        if not trial.grade.is_unavailable:
+            yield trial
+        elif key not in counted:
+            counted.add(key)
+            yield trial
 
 
 def _anchor(trials: Trials, operator: str, drill: str) -> str:
     return f"trials-{_drill_names(trials).index(drill) + 1}-{_operator_names(trials).index(operator) + 1}"
-
-
-def _format_void_count(found: Campaign) -> str:
-    return f", {found.void} void" if found.void else ""
 
 
 def _render_results_table(trials: Trials) -> Html:
@@ -96,13 +117,16 @@ def _render_results_table(trials: Trials) -> Html:
     columns = [_filter_trials(trials, operator) for operator in operators]
     totals = [_summarise(column) for column in columns]
     sums = {
-        "total": [format_pass_count(total) + _format_void_count(total) for total in totals],
+        "total": [format_pass_count(total) + format_void_suffix(total) for total in totals],
         f"{CONFIDENCE_LABEL} interval": [format_rate_interval(total) for total in totals],
         **{score: [_format_score_count(column, score) for column in columns] for score in trials[0].scores},
         **{name: [score_rows(total)[name] for total in totals] for name in score_rows(totals[0])},
     }
-    for name, cells in sums.items():
-        rows.append(el("tr", el("th", name), *(el("td", cell) for cell in cells), class_="total" * (name == "total")))
+    rows += [
+        el("tr", el("th", name), *(el("td", cell) for cell in cells), class_="total" * (name == "total"))
+        for name, cells in sums.items()
+        if any(cells)
+    ]
     return table(("drill", *operators), rows, "matrix")
 
 
@@ -111,14 +135,15 @@ def _render_result_cell(trials: Trials, operator: str, drill: str) -> Html:
     if not own:
         return el("td", "not run", class_="soft")
     found = _summarise(own)
-    tone = "warn" if not found.counted or 0 < found.passed < found.counted else "good" if found.passed else "bad"
+    is_open = found.unavailable or not found.counted
+    tone = "warn" if is_open or 0 < found.passed < found.counted else "good" if found.passed else "bad"
     words = link(f"#{_anchor(trials, operator, drill)}", format_pass_count(found))
-    return el("td", el("span", words, class_=f"mark {tone}"), _format_void_count(found))
+    return el("td", el("span", words, class_=f"mark {tone}"), format_void_suffix(found))
 
 
 def _format_score_count(trials: Trials, name: str) -> str:
-    scores = [score for trial in trials if (score := trial.scores[name]) is not None]
-    return f"{sum(score.passed for score in scores)} of {len(scores)}" if scores else "not graded"
+    passed, counted = count_sub_score((trial.scores[name] for trial in trials), _summarise(trials).unavailable)
+    return f"{passed} of {counted}" if counted else "not graded"
 
 
 def _render_drill(trials: Trials, drill: str) -> Html:
@@ -135,7 +160,7 @@ def _render_drill(trials: Trials, drill: str) -> Html:
         ]
         parts += [
             el("h3", f"{operator} on {drill}", id=_anchor(trials, operator, drill)),
-            el("p", format_pass_rate(one) + _format_void_count(one)),
+            el("p", format_pass_rate(one) + format_void_suffix(one)),
             el("p", "; ".join(f"{name}: {value}" for name, value in score_rows(one).items() if value)),
             el("div", *rows, axis.draw_scale(), class_="run"),
             *map(_render_trial, groups[operator]),

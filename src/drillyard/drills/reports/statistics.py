@@ -1,6 +1,7 @@
 """The statistics of every command and report that summarises trials. docs/internals/campaigns.md explains the methods.
 
-- Void trials are counted separately and excluded from all statistics.
+- Void trials are excluded, except *unavailable* ones, which the operator gave up because its model provider was
+  unavailable. Nothing can verify that claim, so they count as failed with a score of 0.
 - A milestone that a trial never reached counts as taking infinitely long. The median is therefore undefined if at
   least half of the trials never reached the milestone.
 - Trials of the same drill are correlated, so the intervals of pass rates and scores treat them as one group.
@@ -18,7 +19,7 @@ from functools import cache
 from statistics import NormalDist, fmean
 from typing import NamedTuple, TypeVar
 
-from drillyard.drills.grading import Grade, GradeResult, TrialTimes
+from drillyard.drills.grading import Grade, GradeResult, Score, TrialTimes
 from drillyard.model.tape import TrialEvent
 
 T = TypeVar("T")
@@ -108,15 +109,35 @@ def group_values(items: Iterable[tuple[GroupKey, T]]) -> dict[GroupKey, list[T]]
     return dict(groups)
 
 
+def is_excluded(grade: Grade) -> bool:
+    """True if the trial is void through no act of the operator, and therefore left out of all figures."""
+    return grade.result is GradeResult.VOID and not grade.is_unavailable
+
+
+def counted_score(grade: Grade) -> float | None:
+    """Return the score with which a trial enters the figures."""
+    return 0.0 if grade.is_unavailable else grade.score
+
+
+def count_sub_score(scores: Iterable[Score | None], unavailable: int) -> Group:
+    """Count the trials that passed a sub-score. Unavailable trials fail it, unless no trial was graded on it."""
+    graded = [score for score in scores if score is not None]
+    return (sum(score.passed for score in graded), len(graded) + unavailable) if graded else (0, 0)
+
+
 @dataclass(frozen=True, slots=True)
 class Campaign:
-    """Summary of several trials. `counted` and `groups` exclude void trials, and `times` is keyed by milestone."""
+    """Summary of several trials. Both `counted` and `void` include the unavailable trials."""
 
     passed: int
     counted: int
     void: int
-    times: Mapping[str, MilestoneTimes]
-    groups: Mapping[GroupKey, Sequence[Grade]]
+    times: Mapping[str, MilestoneTimes]  # by milestone
+    groups: Mapping[GroupKey, Sequence[Grade]]  # the counted trials
+
+    @property
+    def unavailable(self) -> int:
+        return sum(one.is_unavailable for group in self.groups.values() for one in group)
 
     @property
     def interval(self) -> tuple[float, float]:
@@ -129,7 +150,7 @@ class Campaign:
 
     @property
     def mean_score(self) -> float | None:
-        """The mean of the drills' mean scores, or None if there is no valid trial or one of them has no score."""
+        """The mean of the drills' mean scores, or None if no trial counts or one of them has no score."""
         return Sample.of_trials(scores).mean if (scores := self._scores()) else None
 
     @property
@@ -150,8 +171,9 @@ class Campaign:
         return {"mean_score": self.mean_score, "score_interval": self.score_interval, "mean_charges": self.mean_charges}
 
     def _scores(self) -> Values:
-        scores = [(key, one.score) for key, group in self.groups.items() for one in group if one.score is not None]
-        return group_values(scores) if len(scores) == self.counted else {}
+        scores = [(key, counted_score(one)) for key, group in self.groups.items() for one in group]
+        known = [(key, score) for key, score in scores if score is not None]
+        return group_values(known) if len(known) == self.counted else {}
 
 
 def campaign_of(grades: Iterable[Grade]) -> Campaign:
@@ -165,14 +187,15 @@ def summarise_by_drill(trials: Sequence[tuple[GroupKey, Grade]]) -> dict[str, Ca
 
 
 def summarise_grades(trials: Sequence[tuple[GroupKey, Grade]]) -> Campaign:
-    groups = group_values((key, grade) for key, grade in trials if grade.result is not GradeResult.VOID)
+    groups = group_values((key, grade) for key, grade in trials if not is_excluded(grade))
     counted = [grade for group in groups.values() for grade in group]
     passed = sum(one.result is GradeResult.PASSED for one in counted)
     times = {
         name: _collect_times([one.clocks.since_effect(get(one.clocks)) for one in counted])
         for name, get in CLOCKS.items()
     }
-    return Campaign(passed, len(counted), len(trials) - len(counted), times, groups)
+    void = sum(grade.result is GradeResult.VOID for _, grade in trials)
+    return Campaign(passed, len(counted), void, times, groups)
 
 
 def _collect_times(found: Sequence[float | None]) -> MilestoneTimes:

@@ -15,6 +15,7 @@ from drillyard.drills.reports.statistics import (
     summarise_by_drill,
     summarise_grades,
 )
+from drillyard.model.plurals import format_count
 
 CONFIDENCE_LABEL = f"{100 * CONFIDENCE:.0f} %"
 CHARGE_LABELS = {"requests_s": "bad-request cost", "goal_s": "unmet-goal cost", "excess_s": "cost above allowance"}
@@ -64,9 +65,26 @@ def score_rows(found: Campaign) -> dict[str, str]:
     charges = found.mean_charges
     return {
         "mean score": format_score_cell(found.mean_score),
+        "unavailable trials, counted as 0": str(found.unavailable or ""),
         f"{CONFIDENCE_LABEL} score interval": " to ".join(map(format_score_cell, found.score_interval or ())),
         **{f"{label} per pass": f"{charges[name]:.1f} s" if charges else "" for name, label in CHARGE_LABELS.items()},
     }
+
+
+def describe_unavailable(count: int) -> str:
+    """Explain how the figures treat unavailable trials, or return "" if there are none."""
+    if not count:
+        return ""
+    return (
+        f"The operator reported that its model provider was unavailable in {format_count(count, 'trial')}. "
+        "Until it is rerun, such a trial counts as failed, with a score of 0."
+    )
+
+
+def format_void_suffix(found: Campaign) -> str:
+    """Return the void trials as a suffix for a pass count, such as ", 1 unavailable, 2 void"."""
+    counts = {"unavailable": found.unavailable, "void": found.void - found.unavailable}
+    return "".join(f", {count} {kind}" for kind, count in counts.items() if count)
 
 
 def format_score_cell(score: float | None) -> str:

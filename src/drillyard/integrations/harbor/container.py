@@ -19,7 +19,7 @@ from pathlib import Path
 
 from drillyard.access import OperationContext
 from drillyard.drills import catalogue
-from drillyard.drills.grading import GradeResult
+from drillyard.drills.reports.statistics import is_excluded
 from drillyard.drills.reports.text_report import grade_lines
 from drillyard.drills.rulesets.contract.trials import Solver, trial_rules_for
 from drillyard.drills.run import TrialRequest, grade_tape, run_drill
@@ -105,7 +105,7 @@ def _grade_trial(choice: str) -> None:
         sys.exit(f"{REWARD_VARIABLE} is {choice!r}; use one of: {', '.join(REWARDS)}")
     trial = grade_tape(TAPE)
     print(*grade_lines(trial.events, trial.grade), sep="\n")
-    if trial.grade.result is GradeResult.VOID:
+    if is_excluded(trial.grade):
         sys.exit("the trial is void (invalid); run it again")
     metrics = trial_metrics(trial.grade)
     reward = metrics["score" if choice == SCORE_REWARD else "passed"]
