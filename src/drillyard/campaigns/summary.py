@@ -55,6 +55,9 @@ class CampaignTrial:
         return self.result.grade.result is GradeResult.PASSED
 
 
+Pair = tuple[CampaignTrial, CampaignTrial]  # two operators' trials with the same drill and seed
+
+
 @dataclass(frozen=True)
 class OperatorStats:
     """Statistics for a set of trials by one operator.
@@ -139,7 +142,7 @@ class OperatorComparison:
     pairs: int
     wins: int  # pairs in which only `operator` passed
     losses: int
-    p: float  # p-value of the difference in pass rates
+    p: float  # p-value of the difference in pass rates; the largest that reruns of the `unavailable` trials can give
     has_few_drills: bool  # the operators differ on too few drills for a significant result
     is_by_pairs: bool  # too few drills ran to generalise, so the verdict applies only to those drills
     better_in: tuple[str, ...]  # drills on which `operator` is significantly better, tested individually
@@ -147,6 +150,7 @@ class OperatorComparison:
     # About how many more trials per operator `verdict` needs: 0 if there is one, None if more are unlikely to help.
     more_trials: int | None
     score: ScoreComparison | None  # None if there are no pairs or a score is missing
+    unavailable: int = 0  # unavailable trials in the pairs; a verdict holds whatever their reruns score
 
     @property
     def verdict(self) -> str:
@@ -204,21 +208,19 @@ def build_campaign_summary(
 
 
 def compare_operators(operator: str, own: OperatorStats, other: str, others: OperatorStats) -> OperatorComparison:
-    """Compare two operators' pass rates and mean scores on the trials that are valid for both."""
-    theirs = {(trial.key.drill, trial.key.round): trial for trial in others.trials if trial.is_counted}
-    pairs = [
-        (trial, twin)
-        for trial in own.trials
-        if trial.is_counted and (twin := theirs.get((trial.key.drill, trial.key.round)))
-    ]
+    """Compare two operators' pass rates and mean scores on the trials that count for both."""
+    pairs = _pair_trials(own, others)
     outcomes = [(_group_of(trial), trial.has_passed - twin.has_passed) for trial, twin in pairs]
-    groups, drills = group_values(outcomes), group_values((GroupKey(key.drill), outcome) for key, outcome in outcomes)
+    groups, bounds = group_values(outcomes), _rerun_bounds(pairs, outcomes)
+    drills = group_values((GroupKey(key.drill), ends) for key, ends in bounds)
     clear = {
-        key.drill: sum(found)
+        key.drill: sum(low for low, _ in found)
         for key, found in drills.items()
-        if statistics.sign_flip_p_value(found) * len(drills) < 1 - CONFIDENCE
+        if statistics.largest_p_value({key: found}) * len(drills) < 1 - CONFIDENCE
     }
-    p = statistics.pass_rate_p_value(groups)
+    p = statistics.largest_p_value(group_values(bounds))
+    unavailable = sum(trial.result.grade.is_unavailable for pair in pairs for trial in pair)
+    forecast = 0 if p < 1 - CONFIDENCE else statistics.trials_to_pass_rate_verdict(groups)
     return OperatorComparison(
         operator,
         other,
@@ -230,19 +232,38 @@ def compare_operators(operator: str, own: OperatorStats, other: str, others: Ope
         is_by_pairs=len(groups) < MIN_DRILLS,
         better_in=tuple(drill for drill, lead in clear.items() if lead > 0),
         worse_in=tuple(drill for drill, lead in clear.items() if lead < 0),
-        more_trials=0 if p < 1 - CONFIDENCE else statistics.trials_to_pass_rate_verdict(groups),
+        more_trials=None if unavailable and forecast else forecast,
         score=_compare_scores(pairs),
+        unavailable=unavailable,
     )
 
 
-def _compare_scores(pairs: Sequence[tuple[CampaignTrial, CampaignTrial]]) -> ScoreComparison | None:
+def _pair_trials(own: OperatorStats, others: OperatorStats) -> list[Pair]:
+    theirs = {(trial.key.drill, trial.key.round): trial for trial in others.trials}
+    pairs = [(trial, twin) for trial in own.trials if (twin := theirs.get((trial.key.drill, trial.key.round)))]
+    return [pair for pair in pairs if not any(statistics.is_excluded(trial.result.grade) for trial in pair)]
+
+
+def _rerun_bounds(
+    pairs: Sequence[Pair], differences: Sequence[tuple[GroupKey, float]]
+) -> list[tuple[GroupKey, tuple[float, float]]]:
+    """Return the range of each pair's difference, given that a rerun can raise an unavailable trial from 0 to 1."""
+    return [
+        (key, (difference - twin.result.grade.is_unavailable, difference + trial.result.grade.is_unavailable))
+        for (trial, twin), (key, difference) in zip(pairs, differences, strict=True)
+    ]
+
+
+def _compare_scores(pairs: Sequence[Pair]) -> ScoreComparison | None:
     differences = []
     for trial, twin in pairs:
-        own, other = trial.result.grade.score, twin.result.grade.score
+        own, other = statistics.counted_score(trial.result.grade), statistics.counted_score(twin.result.grade)
         if own is None or other is None:
             return None
         differences.append((_group_of(trial), own - other))
-    return statistics.compare_scores(group_values(differences)) if differences else None
+    if not differences:
+        return None
+    return statistics.compare_scores(group_values(differences), group_values(_rerun_bounds(pairs, differences)))
 
 
 def _group_of(trial: CampaignTrial) -> GroupKey:

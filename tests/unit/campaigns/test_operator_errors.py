@@ -53,6 +53,37 @@ def test_unavailable_trials_count_as_zero_and_other_void_trials_do_not(tmp_path)
         assert f"campaign run FILE --output {tmp_path} --rerun-void" in report
 
 
+@pytest.mark.parametrize("operators", [("new", "old"), ("old", "new")])
+@pytest.mark.parametrize(
+    ("given_up_by", "given_up", "p"),
+    [("old", 8, 1), ("old", 3, 2 / 2**5), ("old", 1, 2 / 2**7), ("new", 3, 2 / 2**5), ("new old", 1, 2 * 9 / 2**8)],
+)
+def test_a_pass_rate_verdict_must_hold_however_reruns_turn_out(operators, given_up_by, given_up, p, tmp_path):
+    def attempt(job):
+        gives_up = job.operator.label in given_up_by and int(job.drill.name[1:]) < given_up
+        return unavailable(job) if gives_up else new_passes(job)
+
+    summary = summarise([run(tmp_path, plan_of(operators, 8, 1), attempt, max_errors=0)])
+    [found], text = summary.comparisons, "\n".join(format_text_report(summary))
+    assert (found.pairs, found.unavailable) == (8, given_up * len(given_up_by.split()))
+    assert found.p == pytest.approx(p)
+    if p < 0.05:
+        assert found.verdict == found.score.verdict == ("better" if operators[0] == "new" else "worse")
+        assert text.count("The verdict holds however the unavailable trials turn out") == 2
+    else:
+        assert (found.verdict, found.more_trials) == ("too few trials", None)
+        assert "Pass rate: {} vs {}: no verdict while the unavailable".format(*operators) in text
+
+
+def test_an_outage_of_one_operator_makes_no_winner(tmp_path):
+    def attempt(job):
+        return unavailable(job) if job.operator.label == "old" else new_passes(job)
+
+    [found] = summarise([run(tmp_path, plan_of(drills=1, trials=8), attempt, max_errors=0)]).comparisons
+    assert (found.wins, found.verdict, found.better_in) == (8, "too few trials", ())
+    assert (found.score.difference, found.score.verdict, found.score.more_trials) == (1, "too few trials", None)
+
+
 def test_each_rerun_gives_three_more_attempts(tmp_path):
     for _ in range(4):
         run(tmp_path, plan_of(["new"], 1, 1), unavailable, rerun_void=True)

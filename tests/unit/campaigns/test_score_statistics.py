@@ -1,5 +1,6 @@
 """Seeded simulations of the score intervals, the verdicts, and the estimates of how many trials a verdict needs."""
 
+import itertools
 import math
 from statistics import median_low
 
@@ -12,6 +13,7 @@ from drillyard.drills.reports.statistics import (
     GroupKey,
     Sample,
     compare_scores,
+    largest_p_value,
     pass_rate_p_value,
     trials_to_pass_rate_verdict,
 )
@@ -110,6 +112,35 @@ def test_a_steady_lead_gets_its_verdict_after_exactly_the_estimated_trials():
 def test_more_trials_cannot_help_if_they_only_repeat_an_inconclusive_result(outcomes):
     assert trials_to_pass_rate_verdict(by_drill([[one] * 3 for one in outcomes])) is None
     assert pass_rate_p_value(by_drill([[one] * 100 for one in outcomes])) > 0.05
+
+
+def with_reruns(differences, open_pairs, results):
+    changed = differences.copy()
+    changed.flat[open_pairs] += results
+    return changed
+
+
+@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("shape", [(2, 8), (8, 2)])
+def test_intervals_and_p_allow_for_every_result_of_reruns(seed, shape):
+    chance = np.random.default_rng(seed)
+    open_pairs = chance.choice(16, 3, replace=False)
+
+    def bounds_of(lowest):
+        return by_drill(np.stack([lowest, with_reruns(lowest, open_pairs, 1)], axis=-1))
+
+    scores = chance.normal(chance.uniform(-0.5, 0.5), 0.05, shape)
+    scores.flat[open_pairs] = -chance.random(3)
+    found = compare_scores(by_drill(scores), bounds_of(scores))
+    for results in itertools.product((0, 0.5, 1), repeat=3):
+        rerun = compare_scores(by_drill(with_reruns(scores, open_pairs, results)))
+        for wide, one in ((found.interval, rerun.interval), (found.general_interval, rerun.general_interval)):
+            assert wide[0] - 1e-12 <= one[0] <= one[1] <= wide[1] + 1e-12
+
+    outcomes = chance.choice([-1, 0, 1], shape, p=[0.1, 0.1, 0.8]) * (-1) ** seed
+    outcomes.flat[open_pairs] = chance.choice([-1, 0], 3)
+    possible = (with_reruns(outcomes, open_pairs, results) for results in itertools.product((0, 1), repeat=3))
+    assert largest_p_value(bounds_of(outcomes)) == max(pass_rate_p_value(by_drill(one)) for one in possible)
 
 
 def test_every_drill_has_the_same_weight():

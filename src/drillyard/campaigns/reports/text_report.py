@@ -30,6 +30,8 @@ _CONDITION_LABELS = {
     "limit of calls": "Tool call limit",
     "drillyard": "Drillyard version",
 }
+_AWAITS_RERUNS = "no verdict while the unavailable trials could turn out either way; rerun them first"
+_HOLDS_AFTER_RERUNS = "The verdict holds however the unavailable trials turn out."
 STATISTICS_NOTE = (
     "Confidence intervals allow for correlation between trials of the same drill. Times are medians, measured "
     "from the start of the fault, with unfinished trials ranked slowest."
@@ -87,11 +89,12 @@ def describe_comparisons(summary: CampaignSummary) -> Iterator[str]:
     for one in summary.comparisons:
         yield f"Pass rate: {_describe_pass_rates(one)}"
         if one.score:
-            yield f"Score: {_describe_scores(one.operator, one.other, one.score)}"
+            yield f"Score: {_describe_scores(one, one.score)}"
 
 
-def _describe_scores(operator: str, other: str, score: ScoreComparison) -> str:
+def _describe_scores(one: OperatorComparison, score: ScoreComparison) -> str:
     """Describe the difference in mean scores, from the side of the operator that is ahead."""
+    operator, other = one.operator, one.other
     ahead, behind, sign = (operator, other, 1) if score.difference >= 0 else (other, operator, -1)
     here, general = (
         " to ".join(f"{sign * end:+.3f}" for end in interval[::sign])
@@ -102,7 +105,9 @@ def _describe_scores(operator: str, other: str, score: ScoreComparison) -> str:
         return (
             f"{ahead} is better than {behind} on the drills that ran, by {lead:.3f} {interval}. "
             f"For other drills like these, the interval is {general}."
-        )
+        ) + f" {_HOLDS_AFTER_RERUNS}" * bool(one.unavailable)
+    if one.unavailable:
+        return f"{operator} vs {other}: {_AWAITS_RERUNS}."
     if not round(lead, 3):
         return f"{operator} and {other} are level so far {interval}."
     forecast = _describe_forecast(score.more_trials)
@@ -121,6 +126,8 @@ def _describe_pass_rates(one: OperatorComparison) -> str:
     The text gives the verdict and the number of paired trials that each operator won. If the comparison is
     inconclusive, the text also explains why.
     """
+    if one.verdict == TOO_FEW and one.unavailable:
+        return " ".join([f"{one.operator} vs {one.other}: {_AWAITS_RERUNS}.", *_describe_single_drills(one)])
     if one.verdict == TOO_FEW:
         verdict = f"{one.operator} vs {one.other}: {TOO_FEW} to tell which is better"
     else:
@@ -138,10 +145,15 @@ def _describe_pass_rates(one: OperatorComparison) -> str:
     elif one.verdict == TOO_FEW:
         sentences.append(f"{one.operator if one.wins > one.losses else one.other} is ahead.")
         sentences.append(_describe_forecast(one.more_trials))
+    if one.unavailable:
+        sentences.append(_HOLDS_AFTER_RERUNS)
+    return " ".join([*sentences, *_describe_single_drills(one)])
+
+
+def _describe_single_drills(one: OperatorComparison) -> Iterator[str]:
     for outcome, winner, drills in ((BETTER, one.operator, one.better_in), (WORSE, one.other, one.worse_in)):
         if drills and outcome != one.verdict:
-            sentences.append(f"However, {winner} is significantly better on {', '.join(drills)}.")
-    return " ".join(sentences)
+            yield f"However, {winner} is significantly better on {', '.join(drills)}."
 
 
 def describe_reruns(summary: CampaignSummary) -> Iterator[str]:

@@ -1,7 +1,8 @@
 """The statistics of every command and report that summarises trials. docs/internals/campaigns.md explains the methods.
 
 - Void trials are excluded, except *unavailable* ones, which the operator gave up because its model provider was
-  unavailable. Nothing can verify that claim, so they count as failed with a score of 0.
+  unavailable. Nothing can verify that claim, so they count as failed with a score of 0. A comparison has a verdict
+  only if it would hold whatever their reruns score.
 - A milestone that a trial never reached counts as taking infinitely long. The median is therefore undefined if at
   least half of the trials never reached the milestone.
 - Trials of the same drill are correlated, so the intervals of pass rates and scores treat them as one group.
@@ -100,6 +101,8 @@ class GroupKey(NamedTuple):
 
 
 Values = Mapping[GroupKey, Sequence[float]]  # a value for each trial or pair of trials; no group is empty
+# The lowest and the highest difference that each pair of trials can have once its unavailable trials are rerun.
+Bounds = Mapping[GroupKey, Sequence[tuple[float, float]]]
 
 
 def group_values(items: Iterable[tuple[GroupKey, T]]) -> dict[GroupKey, list[T]]:
@@ -315,6 +318,20 @@ class Sample:
         """Treat each group's mean as an observation, to draw conclusions about other drills like these."""
         return cls.of_trials({key: [fmean(group)] for key, group in values.items()})
 
+    @classmethod
+    def at_worst(cls, bounds: Bounds) -> Sample:
+        """Return a sample whose interval from -1 to 1 starts no higher than that of any values within the bounds.
+
+        The lowest values alone would not do, because a higher value can widen the interval by more than it raises
+        the mean. So this combines the lowest mean with the largest spread around the middle of that interval.
+        """
+        lowest = cls.of_trials({key: [low for low, _ in group] for key, group in bounds.items()})
+        middle = lowest.mean * lowest.size / (lowest.size + 2)
+        farthest = cls.of_trials(
+            {key: [max(ends, key=lambda end: abs(end - middle)) for ends in group] for key, group in bounds.items()}
+        )
+        return replace(lowest, mean_square=farthest.mean_square - 2 * middle * (farthest.mean - lowest.mean))
+
     def interval(self, lowest: float, highest: float) -> tuple[float, float]:
         """Return Student's confidence interval for the mean, after adding an observation at each end of the range.
 
@@ -334,24 +351,50 @@ class ScoreComparison:
     """How one operator's mean score differs from another's, on trials with the same drills and seeds."""
 
     difference: float  # positive if the first operator is ahead
-    interval: tuple[float, float]  # 95 % confidence interval of the difference on the drills that ran
+    # 95 % confidence interval of the difference on the drills that ran, widened for any result of unavailable trials
+    interval: tuple[float, float]
     general_interval: tuple[float, float]  # the same for other drills like these
     verdict: str  # "better", "worse" or "too few trials", according to `interval`
     # About how many more trials per operator a verdict needs: 0 if there is one, None if more are unlikely to help.
     more_trials: int | None
 
 
-def compare_scores(differences: Values) -> ScoreComparison:
-    """Compare two operators, given the score difference in each pair of trials."""
+def compare_scores(differences: Values, bounds: Bounds | None = None) -> ScoreComparison:
+    """Compare two operators, given the score difference in each pair of trials, and its bounds if reruns are due."""
+    bounds = bounds or {key: [(one, one) for one in group] for key, group in differences.items()}
+    group_bounds = {
+        key: [(fmean(low for low, _ in group), fmean(high for _, high in group))] for key, group in bounds.items()
+    }
+    interval = _widest_interval(bounds)
+    verdict = _verdict_of(interval)
+    is_final = all(low == high for group in bounds.values() for low, high in group)
+    return ScoreComparison(
+        difference=Sample.of_trials(differences).mean,
+        interval=interval,
+        general_interval=_widest_interval(group_bounds),
+        verdict=verdict,
+        more_trials=0 if verdict != TOO_FEW else _trials_to_score_verdict(differences) if is_final else None,
+    )
+
+
+def _widest_interval(bounds: Bounds) -> tuple[float, float]:
+    """Return an interval that contains the confidence interval of any differences within the bounds."""
+    mirrored = {key: [(-high, -low) for low, high in group] for key, group in bounds.items()}
+    return Sample.at_worst(bounds).interval(-1.0, 1.0)[0], -Sample.at_worst(mirrored).interval(-1.0, 1.0)[0]
+
+
+def _verdict_of(interval: tuple[float, float]) -> str:
+    low, high = interval
+    return BETTER if low > 0 else WORSE if high < 0 else TOO_FEW
+
+
+def _trials_to_score_verdict(differences: Values) -> int | None:
     sample = Sample.of_trials(differences)
 
-    def verdict_after(more: int) -> str:
-        low, high = replace(sample, size=sample.size + more).interval(-1.0, 1.0)
-        return BETTER if low > 0 else WORSE if high < 0 else TOO_FEW
+    def has_verdict(more: int) -> bool:
+        return _verdict_of(replace(sample, size=sample.size + more).interval(-1.0, 1.0)) != TOO_FEW
 
-    verdict, general = verdict_after(0), Sample.of_groups(differences).interval(-1.0, 1.0)
-    needed = _trials_until(lambda more: verdict_after(more) != TOO_FEW, differences) if verdict == TOO_FEW else 0
-    return ScoreComparison(sample.mean, sample.interval(-1.0, 1.0), general, verdict, needed)
+    return _trials_until(has_verdict, differences)
 
 
 def pass_rate_p_value(differences: Mapping[GroupKey, Sequence[int]]) -> float:
@@ -363,6 +406,18 @@ def pass_rate_p_value(differences: Mapping[GroupKey, Sequence[int]]) -> float:
     return sign_flip_p_value(
         [one for group in groups for one in group] if len(groups) < MIN_DRILLS else [sum(group) for group in groups]
     )
+
+
+def largest_p_value(bounds: Bounds) -> float:
+    """Return the largest `pass_rate_p_value` of any outcomes within the bounds.
+
+    A better outcome for the operator that is ahead never raises p, so it is enough to test that operator's worst case.
+    """
+    lowest = {key: [round(low) for low, _ in group] for key, group in bounds.items()}
+    highest = {key: [round(high) for _, high in group] for key, group in bounds.items()}
+    if sum(map(sum, lowest.values())) > 0:
+        return pass_rate_p_value(lowest)
+    return pass_rate_p_value(highest) if sum(map(sum, highest.values())) < 0 else 1.0
 
 
 def trials_to_pass_rate_verdict(differences: Values) -> int | None:
