@@ -151,6 +151,7 @@ class OperatorComparison:
     more_trials: int | None
     score: ScoreComparison | None  # None if there are no pairs or a score is missing
     unavailable: int = 0  # unavailable trials in the pairs; a verdict holds whatever their reruns score
+    needs_drills: bool = False  # repeating these drills is unlikely to give a `verdict` that applies to other drills
 
     @property
     def verdict(self) -> str:
@@ -221,6 +222,7 @@ def compare_operators(operator: str, own: OperatorStats, other: str, others: Ope
     p = statistics.largest_p_value(group_values(bounds))
     unavailable = sum(trial.result.grade.is_unavailable for pair in pairs for trial in pair)
     forecast = 0 if p < 1 - CONFIDENCE else statistics.trials_to_pass_rate_verdict(groups)
+    is_limited_by_drills = len(groups) < MIN_DRILLS or forecast is None
     return OperatorComparison(
         operator,
         other,
@@ -235,6 +237,7 @@ def compare_operators(operator: str, own: OperatorStats, other: str, others: Ope
         more_trials=None if unavailable and forecast else forecast,
         score=_compare_scores(pairs),
         unavailable=unavailable,
+        needs_drills=is_limited_by_drills and not (unavailable or statistics.has_new_drill_per_seed(groups)),
     )
 
 

@@ -60,7 +60,7 @@ def test_json_report_statistics(report, tmp_path):
         (("new", "old"), 5, 1, "new vs old: too few trials"),
         (("new", "old"), 1, 6, "new is better than old"),
         (("new", "old"), 2, 3, "new is better than old on the drills that ran"),
-        (("old", "older"), 9, 2, "old vs older: too few trials"),
+        (("old", "older"), 9, 2, "old vs older: too few drills"),
         (("old", "older"), 9, 2, "old won 0, older won 0 and 18 tied."),
     ],
 )
@@ -73,12 +73,48 @@ def test_wins_on_one_drill_give_no_overall_verdict(report, tmp_path):
         return files_of(job, job.operator.label == "new" or job.drill.name != "d0")
 
     said = (
-        "too few trials to tell which is better (p = 1). Of 80 pairs of trials with the same drill and seed, "
-        "new won 10, old won 0 and 70 tied. A verdict needs at least 6 drills on which their results differ. "
-        "new is ahead. More trials of these drills are unlikely to give a verdict; add other drills. "
+        "too few drills to tell which is better (p = 1). Of 80 pairs of trials with the same drill and seed, "
+        "new won 10, old won 0 and 70 tied. new is ahead. "
+        "A verdict needs at least 6 drills on which their results differ, so add drills, not trials. "
         "However, new is significantly better on d0."
     )
     assert said in report(run(tmp_path / "out", plan_of(drills=8, trials=10), attempt))
+
+
+@pytest.mark.parametrize(
+    ("winners", "trials", "is_combined", "needs_drills", "advice"),
+    [
+        ("n-----", 1, False, True, "at least 6 drills on which their results differ, so add drills, not trials."),
+        (
+            "nnnnnooo",
+            4,
+            False,
+            True,
+            "between the drills outweighs any lead, so add drills, not trials.",
+        ),
+        (
+            "nnnnoooo",
+            4,
+            False,
+            True,
+            "between the drills outweighs any lead, so add drills, not trials.",
+        ),
+        ("nnnnnnoo", 1, False, False, "more trials per operator, preferably of new drills."),
+        ("n-----", 1, True, False, "more trials per operator, preferably of new drills."),
+        ("nnnnnnnn", 1, False, False, "new won 8, old won 0 and 0 tied."),
+    ],
+)
+def test_the_advice_is_more_drills_if_repeats_cannot_help(
+    winners, trials, is_combined, needs_drills, advice, report, tmp_path
+):
+    def attempt(job):
+        has_passed = winners[int(job.drill.name[1:])] in ("-", job.operator.label[0])
+        return files_of(job, has_passed, is_combined=is_combined)
+
+    out = run(tmp_path / "out", plan_of(drills=len(winners), trials=trials), attempt)
+    assert re.search(r"^Pass rate: .*", report(out), re.MULTILINE)[0].endswith(advice)
+    [found] = json.loads(report(out, "--json"))["campaign"]["comparisons"]
+    assert (found["needs_drills"], found["more_trials"] is None) == (needs_drills, needs_drills)
 
 
 def test_inconclusive_report_names_the_winners_and_counts_rare_milestones(report, tmp_path):
@@ -87,7 +123,8 @@ def test_inconclusive_report_names_the_winners_and_counts_rare_milestones(report
         return files_of(job, has_passed, diagnosed=13 if has_passed else None)
 
     out = report(run(tmp_path / "out", plan_of(("v1", "v2")), attempt))
-    assert "v1 won 0, v2 won 4 and 2 tied. v2 is ahead. If the lead holds, a verdict needs about 3 more trials" in out
+    assert "v1 won 0, v2 won 4 and 2 tied. v2 is ahead. A verdict that applies to other drills needs at least 6" in out
+    assert "If the lead holds, a verdict on only these drills needs about 3 more trials" in out
     assert re.search(r"^median time to diagnose +in only 2 of 6 trials +3\.0 s$", out, re.MULTILINE)
     assert "never" not in out
 
@@ -128,7 +165,7 @@ def test_scores_and_charges_are_in_every_format(report, tmp_path):
 
 def test_an_inconclusive_score_says_who_is_ahead(report, tmp_path):
     out = report(run(tmp_path / "out", plan_of(("old", "new")), old_is_slow))
-    assert re.search(r"new is ahead of old by 0.250 .* about \d+ more trials per operator", out)
+    assert re.search(r"new is ahead of old by 0.250 .* add drills, .* only these drills needs about \d+ more", out)
     assert "a and b are level" in report(run(tmp_path / "level", plan_of("ab"), old_is_slow))
 
 

@@ -114,6 +114,20 @@ def test_more_trials_cannot_help_if_they_only_repeat_an_inconclusive_result(outc
     assert pass_rate_p_value(by_drill([[one] * 100 for one in outcomes])) > 0.05
 
 
+@pytest.mark.parametrize(
+    ("rows", "needs_drills"),
+    [
+        ([[0.3] * 50] * 3, True),  # too few drills
+        ([[1.0] * 4] * 13 + [[-1.0] * 4] * 7, True),  # the drills disagree
+        ([[1.0, 1.0]] * 9 + [[1.0, -1.0]] * 8 + [[-1.0, -1.0]] * 3, False),  # the same lead, with noise within drills
+        ([[1.0]] * 13 + [[-1.0]] * 7, False),  # it may be noise
+        ([[0.3] * 4] * 20, False),  # settled
+    ],
+)
+def test_scores_need_more_drills_only_if_repeats_cannot_generalise(rows, needs_drills):
+    assert compare_scores(by_drill(rows)).needs_drills == needs_drills
+
+
 def with_reruns(differences, open_pairs, results):
     changed = differences.copy()
     changed.flat[open_pairs] += results

@@ -30,6 +30,7 @@ _CONDITION_LABELS = {
     "limit of calls": "Tool call limit",
     "drillyard": "Drillyard version",
 }
+_ADD_DRILLS = "add drills, not trials"
 _AWAITS_RERUNS = "no verdict while the unavailable trials could turn out either way; rerun them first"
 _HOLDS_AFTER_RERUNS = "The verdict holds however the unavailable trials turn out."
 STATISTICS_NOTE = (
@@ -87,67 +88,81 @@ def _statistics_column(figures: OperatorStats, k: int) -> dict[str, str]:
 
 def describe_comparisons(summary: CampaignSummary) -> Iterator[str]:
     for one in summary.comparisons:
-        yield f"Pass rate: {_describe_pass_rates(one)}"
+        yield " ".join(["Pass rate:", *_describe_pass_rates(one), *_describe_single_drills(one)])
         if one.score:
-            yield f"Score: {_describe_scores(one, one.score)}"
+            yield " ".join(["Score:", *_describe_scores(one, one.score)])
 
 
-def _describe_scores(one: OperatorComparison, score: ScoreComparison) -> str:
-    """Describe the difference in mean scores, from the side of the operator that is ahead."""
-    operator, other = one.operator, one.other
-    ahead, behind, sign = (operator, other, 1) if score.difference >= 0 else (other, operator, -1)
+def _describe_scores(one: OperatorComparison, score: ScoreComparison) -> Iterator[str]:
+    """Yield the sentences about the difference in mean scores, from the side of the operator that is ahead."""
+    ahead, behind, sign = (one.operator, one.other, 1) if score.difference >= 0 else (one.other, one.operator, -1)
     here, general = (
         " to ".join(f"{sign * end:+.3f}" for end in interval[::sign])
         for interval in (score.interval, score.general_interval)
     )
     lead, interval = abs(score.difference), f"({CONFIDENCE_LABEL} interval {here})"
     if score.verdict != TOO_FEW:
-        return (
-            f"{ahead} is better than {behind} on the drills that ran, by {lead:.3f} {interval}. "
-            f"For other drills like these, the interval is {general}."
-        ) + f" {_HOLDS_AFTER_RERUNS}" * bool(one.unavailable)
-    if one.unavailable:
-        return f"{operator} vs {other}: {_AWAITS_RERUNS}."
-    if not round(lead, 3):
-        return f"{operator} and {other} are level so far {interval}."
-    forecast = _describe_forecast(score.more_trials)
-    return f"{ahead} is ahead of {behind} by {lead:.3f} {interval}, which may be chance. {forecast}"
+        yield f"{ahead} is better than {behind} on the drills that ran, by {lead:.3f} {interval}."
+        yield f"For other drills like these, the interval is {general}."
+        if score.needs_drills:
+            yield f"To narrow it, {_ADD_DRILLS}."
+        if one.unavailable:
+            yield _HOLDS_AFTER_RERUNS
+    elif one.unavailable:
+        yield f"{one.operator} vs {one.other}: {_AWAITS_RERUNS}."
+    elif not round(lead, 3):
+        yield f"{one.operator} and {one.other} are level so far {interval}."
+    else:
+        yield f"{ahead} is ahead of {behind} by {lead:.3f} {interval}, which may be chance."
+        if score.needs_drills:
+            yield f"For a verdict that applies to other drills, {_ADD_DRILLS}."
+        yield _describe_forecast(score.more_trials, is_for_these_drills=score.needs_drills)
 
 
-def _describe_forecast(more_trials: int | None) -> str:
+def _describe_forecast(more_trials: int | None, *, is_for_these_drills: bool) -> str:
     if more_trials is None:
-        return "More trials of these drills are unlikely to give a verdict; add other drills."
-    return f"If the lead holds, a verdict needs about {format_count(more_trials, 'more trial')} per operator."
+        return "The lead is too small for more trials to confirm it."
+    trials = f"about {format_count(more_trials, 'more trial')} per operator"
+    if is_for_these_drills:
+        return f"If the lead holds, a verdict on only these drills needs {trials}."
+    return f"If the lead holds, a verdict needs {trials}, preferably of new drills."
 
 
-def _describe_pass_rates(one: OperatorComparison) -> str:
-    """Describe a comparison of two operators' pass rates.
-
-    The text gives the verdict and the number of paired trials that each operator won. If the comparison is
-    inconclusive, the text also explains why.
-    """
+def _describe_pass_rates(one: OperatorComparison) -> Iterator[str]:
+    """Yield the sentences about two operators' pass rates: the verdict, the pairs that each won, and what to run."""
     if one.verdict == TOO_FEW and one.unavailable:
-        return " ".join([f"{one.operator} vs {one.other}: {_AWAITS_RERUNS}.", *_describe_single_drills(one)])
+        yield f"{one.operator} vs {one.other}: {_AWAITS_RERUNS}."
+        return
     if one.verdict == TOO_FEW:
-        verdict = f"{one.operator} vs {one.other}: {TOO_FEW} to tell which is better"
+        lacking = "drills" if one.needs_drills and not one.is_by_pairs else "trials"
+        verdict = f"{one.operator} vs {one.other}: too few {lacking} to tell which is better"
     else:
         verdict = f"{one.operator} is {one.verdict} than {one.other}" + " on the drills that ran" * one.is_by_pairs
-    decided = one.wins + one.losses
-    sentences = [
-        f"{verdict} (p = {one.p:.2g}).",
+    yield f"{verdict} (p = {one.p:.2g})."
+    yield (
         f"Of {format_count(one.pairs, 'pair')} of trials with the same drill and seed, {one.operator} won {one.wins}, "
-        f"{one.other} won {one.losses} and {one.pairs - decided} tied.",
-    ]
-    if one.has_few_drills and decided:
-        sentences.append(f"A verdict needs at least {MIN_DRILLS} drills on which their results differ.")
+        f"{one.other} won {one.losses} and {one.pairs - one.wins - one.losses} tied."
+    )
     if one.wins == one.losses:
-        sentences.append("Neither is ahead.")
+        yield "Neither is ahead."
     elif one.verdict == TOO_FEW:
-        sentences.append(f"{one.operator if one.wins > one.losses else one.other} is ahead.")
-        sentences.append(_describe_forecast(one.more_trials))
+        yield f"{one.operator if one.wins > one.losses else one.other} is ahead."
+    yield from _advise_on_pass_rates(one)
     if one.unavailable:
-        sentences.append(_HOLDS_AFTER_RERUNS)
-    return " ".join([*sentences, *_describe_single_drills(one)])
+        yield _HOLDS_AFTER_RERUNS
+
+
+def _advise_on_pass_rates(one: OperatorComparison) -> Iterator[str]:
+    if one.needs_drills:
+        enough = f"needs at least {MIN_DRILLS} drills on which their results differ"
+        if one.is_by_pairs:
+            yield f"A verdict that applies to other drills {enough}, so {_ADD_DRILLS}."
+        elif one.has_few_drills:
+            yield f"A verdict {enough}, so {_ADD_DRILLS}."
+        else:
+            yield f"The difference between the drills outweighs any lead, so {_ADD_DRILLS}."
+    if one.verdict == TOO_FEW and one.wins != one.losses and (one.more_trials or not one.needs_drills):
+        yield _describe_forecast(one.more_trials, is_for_these_drills=one.needs_drills)
 
 
 def _describe_single_drills(one: OperatorComparison) -> Iterator[str]:

@@ -17,7 +17,7 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cache
-from statistics import NormalDist, fmean
+from statistics import NormalDist, fmean, variance
 from typing import NamedTuple, TypeVar
 
 from drillyard.drills.grading import Grade, GradeResult, Score, TrialTimes
@@ -357,6 +357,7 @@ class ScoreComparison:
     verdict: str  # "better", "worse" or "too few trials", according to `interval`
     # About how many more trials per operator a verdict needs: 0 if there is one, None if more are unlikely to help.
     more_trials: int | None
+    needs_drills: bool = False  # repeating these drills is unlikely to make `general_interval` exclude 0
 
 
 def compare_scores(differences: Values, bounds: Bounds | None = None) -> ScoreComparison:
@@ -368,12 +369,14 @@ def compare_scores(differences: Values, bounds: Bounds | None = None) -> ScoreCo
     interval = _widest_interval(bounds)
     verdict = _verdict_of(interval)
     is_final = all(low == high for group in bounds.values() for low, high in group)
+    general_interval = _widest_interval(group_bounds)
     return ScoreComparison(
         difference=Sample.of_trials(differences).mean,
         interval=interval,
-        general_interval=_widest_interval(group_bounds),
+        general_interval=general_interval,
         verdict=verdict,
         more_trials=0 if verdict != TOO_FEW else _trials_to_score_verdict(differences) if is_final else None,
+        needs_drills=is_final and _verdict_of(general_interval) == TOO_FEW and not _can_repeats_generalise(differences),
     )
 
 
@@ -386,6 +389,25 @@ def _widest_interval(bounds: Bounds) -> tuple[float, float]:
 def _verdict_of(interval: tuple[float, float]) -> str:
     low, high = interval
     return BETTER if low > 0 else WORSE if high < 0 else TOO_FEW
+
+
+def _can_repeats_generalise(differences: Values) -> bool:
+    """True if enough trials of the same drills could show a score difference for other drills like these.
+
+    Repeats remove the noise within each drill, but add no drills and leave the variation between them. Until a drill
+    has been repeated, all of the variation may be noise.
+    """
+    if has_new_drill_per_seed(differences):
+        return True
+    means = Sample.of_groups(differences)
+    noise = [variance(group) / len(group) for group in differences.values() if len(group) > 1]
+    mean_square = max(means.mean**2, means.mean_square - fmean(noise or [math.inf]))
+    return _verdict_of(replace(means, mean_square=mean_square).interval(-1.0, 1.0)) != TOO_FEW
+
+
+def has_new_drill_per_seed(groups: Iterable[GroupKey]) -> bool:
+    """True if all the drills are combined ones, so that every further trial is of a new incident."""
+    return all(key.seed is not None for key in groups)
 
 
 def _trials_to_score_verdict(differences: Values) -> int | None:
@@ -429,6 +451,9 @@ def trials_to_pass_rate_verdict(differences: Values) -> int | None:
     groups, pairs = differences.values(), [one for group in differences.values() for one in group]
     if not sum(pairs):
         return None
+    differing = [key for key, group in differences.items() if sum(group)]
+    if len(differing) < MIN_DRILLS <= len(groups) and all(key.seed is None for key in differing):
+        return None  # however often the same drills differ again, they remain too few observations
     lead, mean_square = abs(fmean(pairs)), fmean(one**2 for one in pairs)
     shared = 0.0  # the expected product of two pairs in the same observation
     if len(groups) >= MIN_DRILLS and any(key.seed is None for key in differences):
