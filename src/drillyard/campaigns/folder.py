@@ -26,11 +26,12 @@ from drillyard.inputs.documents import parse_json
 from drillyard.inputs.files import read_text
 from drillyard.inputs.limits import MAX_RECORDING_BYTES, BadInput, short_repr
 from drillyard.inputs.records import convert
+from drillyard.model.transcript import CAMPAIGN_PLAN
 from drillyard.runtimes.plan_files import write_private
 from drillyard.system import locks
 
 T = TypeVar("T")
-PLAN, TRIALS, REPORT = "campaign.json", "trials", "report.html"
+PLAN, TRIALS, REPORT = CAMPAIGN_PLAN, "trials", "report.html"
 _ATTEMPT = re.compile(r"([0-9a-f]{20})-([1-9][0-9]*)")
 
 

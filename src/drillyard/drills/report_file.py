@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
@@ -10,6 +11,7 @@ from drillyard.drills.reports.html_report import render_report
 from drillyard.drills.run import grade_tape, is_running
 from drillyard.errors import Misuse
 from drillyard.model.tape import EndEvent, TapeEvent, first_event_of_type
+from drillyard.model.transcript import CAMPAIGN_PLAN
 
 
 def write_report(
@@ -43,6 +45,9 @@ def _find_tapes(path: Path, notify: Callable[[str], None]) -> Sequence[Path]:
             tapes.append(tape)
         else:
             notify(f"Skipping {tape.name}: the trial has not finished.")
+    if not tapes and (path / CAMPAIGN_PLAN).is_file():
+        fix = f"run `drillyard campaign report {shlex.quote(str(path))}`"
+        raise Misuse(f"{path} holds the results of a campaign", fix)
     if not tapes:
         raise Misuse(
             f"{path} contains no tapes of finished trials", "pass the tape path that `drillyard drill run` printed"

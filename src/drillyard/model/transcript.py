@@ -12,7 +12,8 @@ from dataclasses import dataclass
 from msgspec import Struct
 
 MAX_TEXT_CHARS = 100_000
-CAMPAIGN_TAPE, CAMPAIGN_OUTPUT = "tape.jsonl", "output.txt"  # the file names in a campaign's results
+# The file names in a campaign's results.
+CAMPAIGN_PLAN, CAMPAIGN_TAPE, CAMPAIGN_OUTPUT = "campaign.json", "tape.jsonl", "output.txt"
 
 
 class _Entry(Struct, frozen=True, kw_only=True, tag_field="kind", omit_defaults=True):
