@@ -13,6 +13,7 @@ from drillyard import load_campaign, read_tape
 from drillyard.campaigns.merging import summarise
 from drillyard.campaigns.records import TokenUsage
 from drillyard.cli import main
+from drillyard.drills.report_file import write_report
 from drillyard.drills.reports.statistics import GroupKey, summarise_grades, wilson
 from drillyard.errors import Misuse
 from tests.support.schema_check import problems
@@ -175,6 +176,18 @@ def test_one_win_each_does_not_discourage_more_trials(report, tmp_path):
 
     out = report(run(tmp_path / "out", plan_of("ab", drills=1, trials=2), take_turns))
     assert "a and b are level so far (95 % interval -1.000 to +1.000).\n" in out
+
+
+def test_suite_versions_are_marked_for_people_and_unchanged_for_programs(report, tmp_path):
+    run(tmp_path / "out", plan_of(), lambda job: files_of(job, True, suite=f"{job.drill.name} 12"))
+    assert "\nSuites: d0 v12, d1 v12, d2 v12\n" in report("out", "--junit", "a.xml")
+    assert ElementTree.parse("a.xml").find(".//property[@name='suite']").get("value") == "d0 12, d1 12, d2 12"
+
+
+def test_drill_report_sends_a_campaign_folder_to_campaign_report(tmp_path):
+    with pytest.raises(Misuse, match="holds the results of a campaign") as raised:
+        write_report([run(tmp_path, plan_of())])
+    assert f"`drillyard campaign report {tmp_path}`" in str(raised.value)
 
 
 def test_loading_no_folders_is_an_error():

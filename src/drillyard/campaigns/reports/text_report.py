@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 import unicodedata
 from collections import Counter
@@ -25,10 +26,16 @@ from drillyard.model.plurals import format_count
 
 MAX_LABEL_WIDTH = 40  # maximum width of an operator label in the terminal, in characters
 _CONDITION_LABELS = {
+    "suite": "Suites",
     "hash of the drills": "Drill set hash",
-    "grade": "Grading mode",
+    "grade": "Graded",
     "limit of calls": "Tool call limit",
     "drillyard": "Drillyard version",
+}
+_CONDITION_VALUES = {
+    ("runtime", "virtual"): "virtual (simulated time)",
+    ("grade", "full"): "diagnosis, mitigation and safety",
+    ("grade", "outcome"): "the outcome only, with no diagnosis or resolution required",
 }
 _ADD_DRILLS = "add drills, not trials"
 _AWAITS_RERUNS = "no verdict while the unavailable trials could turn out either way; rerun them first"
@@ -72,7 +79,7 @@ def _statistics_column(figures: OperatorStats, k: int) -> dict[str, str]:
         "passed": format_pass_count(total),
         "pass rate": format_percent(figures.pass_rate),
         f"{CONFIDENCE_LABEL} confidence interval": format_interval(figures),
-        f"pass^{k}": format_percent(figures.pass_hat_k(k)) if k > 1 else "",
+        f"all {k} trials pass (pass^{k})": format_percent(figures.pass_hat_k(k)) if k > 1 else "",
         **score_rows(total),
         **{f"{name} passed": f"{passed} of {graded}" if graded else "" for name, (passed, graded) in scores.items()},
         "median time to detect": format_median(detected) if (detected := total.times[OWN_DETECTION]).known else "",
@@ -256,9 +263,15 @@ def _isolation_by_operator(summary: CampaignSummary) -> Iterator[tuple[str, str]
 def labelled_trial_settings(summary: CampaignSummary) -> Iterator[tuple[str, str]]:
     """Yield the trial settings with the labels that the text and HTML reports show."""
     for name, value in _shared_settings(summary):
-        yield _CONDITION_LABELS.get(name, name.capitalize()), value
+        shown = _mark_versions(value) if name == "suite" else _CONDITION_VALUES.get((name, value), value)
+        yield _CONDITION_LABELS.get(name, name.capitalize()), shown
     for label, isolation in _isolation_by_operator(summary):
         yield f"Sandbox ({label})", "off" if isolation.partition(":")[0] == "none" else isolation
+
+
+def _mark_versions(suites: str) -> str:
+    """Turn "basics 4, oncall 8" into "basics v4, oncall v8", because a bare number reads as a count of trials."""
+    return re.sub(r" (\d+)", r" v\1", suites)
 
 
 def describe_real_servers(terms: CampaignSettings) -> str:

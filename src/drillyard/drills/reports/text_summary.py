@@ -18,7 +18,11 @@ from drillyard.drills.reports.statistics import (
 from drillyard.model.plurals import format_count
 
 CONFIDENCE_LABEL = f"{100 * CONFIDENCE:.0f} %"
-CHARGE_LABELS = {"requests_s": "bad-request cost", "goal_s": "unmet-goal cost", "excess_s": "cost above allowance"}
+CHARGE_LABELS = {
+    "requests_s": "client downtime",
+    "goal_s": "cost of the unmet goal",
+    "excess_s": "cost above a prompt repair",
+}
 _MILESTONE_COLUMNS = {
     "detected": "alerted",
     OWN_DETECTION: "detected",
