@@ -27,7 +27,7 @@ from drillyard.faults.fault import IS_REPAIR, Fault, FaultKind, fault_from_entry
 from drillyard.faults.guard_launcher import LOCK_FILE, LOG_FILE, is_alive, write_guard_identity
 from drillyard.faults.kinds import KINDS
 from drillyard.faults.ledger import FaultEntry, FaultState, Ledger, LedgerUnusable, UndoneBy, guard_ledger, opened
-from drillyard.system import environment, locks
+from drillyard.system import environment, locks, markers
 from drillyard.system.processes import IS_LINUX, ignore_hangup
 
 TICK_S = 0.05 if IS_LINUX else 0.5  # slower on other platforms, where checking a process spawns a subprocess
@@ -258,15 +258,16 @@ def start_as_task(scope: OperationContext) -> None:
     The virtual event loop keeps the task alive.
     """
 
-    async def run_guard(lock: int) -> None:
+    async def run_guard() -> None:
         try:
             with opened(scope.home) as ledger:
                 await FaultGuard(scope, ledger).run()
         finally:
-            os.close(lock)
+            markers.remove(marker)
 
-    if (lock := acquire_guard_lock(scope.home)) is not None:
-        asyncio.get_running_loop().create_task(run_guard(lock))
+    if not markers.exists(marker := scope.home / LOCK_FILE):
+        markers.create(marker)
+        asyncio.get_running_loop().create_task(run_guard())
 
 
 def main(home: Path, lock: int) -> None:

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from drillyard.faults.fault import FaultFailed
 from drillyard.faults.ledger import Owner
-from drillyard.system import release
+from drillyard.system import environment, markers, release
 from drillyard.system.locks import is_held
 from drillyard.system.processes import identity
 
@@ -22,8 +22,8 @@ def is_alive(owner: Owner) -> bool:
 
 
 def is_guard_running(home: Path) -> bool:
-    """True if a fault guard is running, that is, if its lock file is locked."""
-    return is_held(home / LOCK_FILE)
+    """True if a fault guard is running, that is, if its lock file is locked. A marker stands in on virtual time."""
+    return markers.exists(home / LOCK_FILE) if environment.current().is_virtual else is_held(home / LOCK_FILE)
 
 
 def write_guard_identity(lock: int) -> None:

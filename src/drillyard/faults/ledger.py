@@ -9,7 +9,8 @@ Each Drillyard home directory has one SQLite database with three tables:
 A fault is "open" until it has been undone. Every step is persisted before it is taken, so the open faults can be
 recovered from the ledger alone after any process is killed. The marker file `faults.open` exists while any fault is
 open, which lets other commands check for open faults without importing this module. The database is readable only by
-its owner, because it reveals the true causes that operators under test must find.
+its owner, because it reveals the true causes that operators under test must find. On virtual time, where faults
+end with the process, the database and the marker exist only in memory.
 
 Never open the database file except through SQLite. SQLite uses POSIX locks, and a process loses all of them when it
 closes any descriptor for the file. Another process could then delete the write-ahead log while it is in use.
@@ -31,7 +32,7 @@ from typing import Any
 
 from drillyard.errors import RuntimeRefusal
 from drillyard.inputs.documents import replace_surrogates
-from drillyard.system import environment
+from drillyard.system import environment, markers
 from drillyard.system.waiting import CLOCK
 
 FILE = "ledger.sqlite3"
@@ -170,22 +171,32 @@ class LedgerUnusable(RuntimeRefusal):
         super().__init__(f"the fault ledger cannot be used: {problem}", fix)
 
 
+def _connect_to_file(path: Path) -> sqlite3.Connection:
+    path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    with _creation_lock, suppress(FileExistsError):
+        path.touch(mode=0o600, exist_ok=False)  # SQLite's WAL files inherit this mode
+    return sqlite3.connect(path, timeout=BUSY_TIMEOUT_S, isolation_level=None)
+
+
+def _connect_in_memory(path: Path, databases: dict[Path, sqlite3.Connection]) -> sqlite3.Connection:
+    """Return the simulation's only connection. Its tasks can share it, because no transaction spans an `await`."""
+    if path not in databases:
+        databases[path] = sqlite3.connect(":memory:", isolation_level=None)
+    return databases[path]
+
+
 class Ledger:
     """A connection to the ledger database. Use it from a single thread, and close it afterwards."""
 
     def __init__(self, home: Path) -> None:
         self.path = home / FILE
         self._marker_file = home / OPEN_FILE
+        self._hidden_files = hidden = environment.current().hidden_files
         with self._translate_errors():
-            home.mkdir(mode=0o700, parents=True, exist_ok=True)
-            with _creation_lock, suppress(FileExistsError):
-                self.path.touch(mode=0o600, exist_ok=False)  # SQLite's WAL files inherit this mode
-            self._database = sqlite3.connect(self.path, timeout=BUSY_TIMEOUT_S, isolation_level=None)
+            self._database = _connect_in_memory(self.path, hidden.databases) if hidden else _connect_to_file(self.path)
             try:
-                if is_temporary := environment.current().is_virtual:  # a simulation's faults end with its process
-                    self._database.execute("PRAGMA synchronous = OFF")
-                self._use_write_ahead_log()
-                if not is_temporary:
+                if not hidden:
+                    self._use_write_ahead_log()
                     self._database.execute("PRAGMA synchronous = FULL")
                 self._ensure_schema()
             except BaseException:
@@ -193,7 +204,8 @@ class Ledger:
                 raise
 
     def close(self) -> None:
-        self._database.close()
+        if not self._hidden_files:  # a simulation closes its databases when it ends
+            self._database.close()
 
     # ---- State changes ----
 
@@ -220,7 +232,7 @@ class Ledger:
             )
             number = written.lastrowid or 0
             self._record_state_change(number, FaultState.INTENDED, "", "")
-            self._marker_file.touch(mode=0o600)
+            markers.create(self._marker_file)
         return number
 
     def mark_in_effect(self, number: int, since: float, effect: str) -> bool:
@@ -302,7 +314,7 @@ class Ledger:
         with self._transaction():
             if self._database.execute("SELECT 1 FROM faults WHERE state <> 'undone' LIMIT 1").fetchone():
                 return False
-            self._marker_file.unlink(missing_ok=True)
+            markers.remove(self._marker_file)
             return True
 
     # ---- Queries ----
@@ -426,7 +438,8 @@ def opened_or_shared(home: Path) -> AbstractContextManager[Ledger]:
 
 
 def exists(home: Path) -> bool:
-    return (home / FILE).exists()
+    hidden = environment.current().hidden_files
+    return home / FILE in hidden.databases if hidden else (home / FILE).exists()
 
 
 @lru_cache(maxsize=64)  # open faults are polled several times a second

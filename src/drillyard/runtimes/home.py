@@ -21,7 +21,7 @@ from drillyard.model.deployment import StopReport
 from drillyard.runtimes import owners, registry
 from drillyard.runtimes.contract import StoredPlan
 from drillyard.runtimes.owners import OrphanedCluster, Ownership
-from drillyard.system import locks
+from drillyard.system import locks, markers
 
 DEPLOYMENT_NAME = re.compile(r"[a-z0-9][a-z0-9_-]{0,31}")
 PLAN_FILES = tuple(entry.plan_file for entry in registry.RUNTIMES.values())
@@ -57,7 +57,7 @@ class Home:
 
         The check is cheap, because it only looks for the fault ledger's marker file.
         """
-        return (self.root / "faults.open").exists()
+        return markers.exists(self.root / "faults.open")
 
     def cluster_names(self, *files: str) -> tuple[str, ...]:
         """Return the names of the clusters that have a plan file, whether valid or corrupt.

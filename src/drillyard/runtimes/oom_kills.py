@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from drillyard.system import markers
+
 
 def _marker_path(directory: Path, member: str, pid: int | None) -> Path:
     return directory / "oom" / f"{member}-{pid}"
@@ -11,10 +13,8 @@ def _marker_path(directory: Path, member: str, pid: int | None) -> Path:
 
 def record_kill(directory: Path, member: str, pid: int | None) -> None:
     """Mark a process as OOM-killed, in the given cluster directory. Call this before sending the signal."""
-    path = _marker_path(directory, member, pid)
-    path.parent.mkdir(mode=0o700, exist_ok=True)
-    path.touch()
+    markers.create(_marker_path(directory, member, pid))
 
 
 def was_oom_killed(directory: Path, member: str, pid: int | None) -> bool:
-    return _marker_path(directory, member, pid).exists()
+    return markers.exists(_marker_path(directory, member, pid))

@@ -12,16 +12,34 @@ import resource
 import time
 from asyncio.events import _get_running_loop
 from random import Random, SystemRandom
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from pathlib import Path
+    from sqlite3 import Connection
 
 # Fallback limits to try. macOS reports an infinite hard limit, but may reject values above kern.maxfilesperproc or
 # above 10,240.
 _FILE_LIMITS = (1 << 20, 245_760, 122_880, 61_440, 24_576, 10_240, 4096, 1024)
 
 
+class HiddenFiles:
+    """The files that a simulation keeps in memory, because they would reveal its faults to a trial's operator."""
+
+    def __init__(self) -> None:
+        self.markers: set[Path] = set()
+        self.databases: dict[Path, Connection] = {}
+
+    def close(self) -> None:
+        for database in self.databases.values():
+            database.close()
+
+
 class Environment:
     """The real operating system environment of this process."""
 
     is_virtual = False  # True on virtual time, which has no other processes or threads and hides host resources
+    hidden_files: HiddenFiles | None = None  # set in a simulation, whose processes all share it
     random: Random = SystemRandom()
 
     def now(self) -> float:

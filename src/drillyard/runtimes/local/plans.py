@@ -175,7 +175,7 @@ def _backend_host(host: str) -> str:
     return next(other for other in others if other != host)
 
 
-def save(plan: Plan, file: str = FILE) -> None:
+def save(plan: Plan) -> None:
     plan.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     content = {
         "format": PLAN_FORMAT,
@@ -185,12 +185,12 @@ def save(plan: Plan, file: str = FILE) -> None:
         "executables": asdict(plan.executables),
         **({"data_dirs": dict(plan.data_dirs)} if plan.data_dirs else {}),
     }
-    write_private(plan.directory / file, json.dumps(content, indent=1) + "\n")
+    write_private(plan.directory / FILE, json.dumps(content, indent=1) + "\n")
 
 
-def load(directory: Path, file: str = FILE) -> Plan | None:
+def load(directory: Path) -> Plan | None:
     """Load the plan, or return None if there is none. Raises PlanUnreadable if it is corrupt."""
-    return read_plan(directory / file, PLAN_FORMAT, lambda content: _parse_plan(directory, content))
+    return read_plan(directory / FILE, PLAN_FORMAT, lambda content: _parse_plan(directory, content))
 
 
 def longest_stop_s(directory: Path) -> float:

@@ -28,7 +28,7 @@ from weakref import WeakValueDictionary
 
 from msgspec import Struct
 
-from drillyard.system.environment import Environment
+from drillyard.system.environment import Environment, HiddenFiles
 
 T = TypeVar("T")
 
@@ -129,9 +129,12 @@ class VirtualScheduler:
 class VirtualEnvironment(Environment):
     is_virtual = True
 
-    def __init__(self, schedule: VirtualScheduler, pid: int, seed: str) -> None:
+    def __init__(
+        self, schedule: VirtualScheduler, pid: int, seed: str, hidden_files: HiddenFiles | None = None
+    ) -> None:
         self._schedule = schedule
         self._pid = pid
+        self.hidden_files = hidden_files
         self.random = Random(seed)  # noqa: S311  # repeatable on purpose
 
     def now(self) -> float:

@@ -8,7 +8,6 @@ from pathlib import Path
 
 from drillyard.errors import Misuse
 from drillyard.model.topology import PREFERRED_PORTS, PURPOSES, Member, Role, Topology
-from drillyard.runtimes.local import plans
 from drillyard.runtimes.local.plans import Plan
 from drillyard.runtimes.registry import VIRTUAL
 from drillyard.runtimes.virtual.network import SUBNET
@@ -35,9 +34,13 @@ def _place_on_host(host: str, member: Member) -> Member:
 
 
 def save(plan: Plan) -> None:
-    plans.save(plan, VIRTUAL.plan_file)
+    """Write the members' files, and an empty plan file that only identifies the runtime.
+
+    The plan stays in memory, because it would show a trial's operator what a fault has changed.
+    """
     plan.write_member_files()
+    (plan.directory / VIRTUAL.plan_file).touch(mode=0o600)
 
 
-def load(directory: Path) -> Plan | None:
-    return plans.load(directory, VIRTUAL.plan_file)
+def load(directory: Path) -> None:
+    """Return no plan: only the simulation that runs the cluster has it."""

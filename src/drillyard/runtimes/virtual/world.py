@@ -13,7 +13,7 @@ import shutil
 import signal
 import tempfile
 from collections.abc import Coroutine, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -25,6 +25,7 @@ from drillyard.runtimes.virtual.loop import VirtualEnvironment, VirtualScheduler
 from drillyard.runtimes.virtual.network import SUBNET, Address, ListeningSocket, VirtualHost
 from drillyard.runtimes.virtual.runtime import VirtualRuntime
 from drillyard.system import locks
+from drillyard.system.environment import HiddenFiles
 from drillyard.system.waiting import run_shielded
 
 T = TypeVar("T")
@@ -51,14 +52,15 @@ def create(home: Path, seed: int) -> Iterator[VirtualWorld]:
         if 0 < (threshold := gc.get_threshold()[0]) < GC_THRESHOLD:
             stack.callback(gc.set_threshold, threshold)
             gc.set_threshold(GC_THRESHOLD)
-        yield VirtualWorld(own, seed)
+        yield VirtualWorld(own, seed, stack.enter_context(closing(HiddenFiles())))
 
 
 class VirtualWorld:
-    def __init__(self, home: Path, seed: int) -> None:
+    def __init__(self, home: Path, seed: int, hidden_files: HiddenFiles) -> None:
         self.home = home
         self.runtime = VirtualRuntime(Home(home), self._new_host)
         self._seed = seed
+        self._hidden_files = hidden_files
         self._real_loop = asyncio.get_running_loop()
         self._schedule = VirtualScheduler()
         self._listeners: dict[Address, ListeningSocket] = {}
@@ -70,7 +72,7 @@ class VirtualWorld:
 
     def _new_host(self, name: str) -> VirtualHost:
         pid = next(self._pids)
-        environment = VirtualEnvironment(self._schedule, pid, f"{self._seed} {pid}")
+        environment = VirtualEnvironment(self._schedule, pid, f"{self._seed} {pid}", self._hidden_files)
         return VirtualHost(self._schedule, environment, name, self._listeners)  # type: ignore[abstract]  # no pipes or files
 
     def monotonic(self) -> float:
