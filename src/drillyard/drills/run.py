@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
-from contextlib import closing, suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from itertools import chain, count
 from pathlib import Path
+from typing import TextIO
 
 from drillyard import __version__
 from drillyard.access import OperationContext
@@ -35,6 +36,7 @@ from drillyard.operations import operate
 from drillyard.operators.registry import Operator
 from drillyard.runtimes.contract import UpRequest
 from drillyard.runtimes.registry import entry_named
+from drillyard.system.delayed_file import delay_writes
 from drillyard.system.locks import hold_lock, is_held
 from drillyard.system.waiting import CLOCK
 
@@ -159,7 +161,8 @@ async def run_drill(
     """Run one trial and grade it.
 
     `on_event` is called for each recorded event, and `on_tape` is called once with the live tape. The drill's name is
-    added to the trial's file names only when the trial ends, so that the file names give the operator no hint.
+    added to the trial's file names only when the trial ends, so that the file names give the operator no hint. On
+    virtual time, the tape file also stays empty until then.
     """
     order = replace(order, drill=catalogue.snapshot(order.drill))  # so that the hash is that of the drill that runs
     operator = order.operator
@@ -172,7 +175,7 @@ async def run_drill(
         request = await scope.runtime.install_servers(request)  # before the tape's clock starts
     folder = order.tapes or tapes_directory(scope.home)
     path = create_tape_file(folder, "trial")
-    with hold_lock(path), closing(path.open("a", encoding="utf-8")) as out:
+    with _open_tape(path, is_delayed=entry.is_virtual) as out:
         tape = LiveTape(Recorder(out, on_event), scope.clock.monotonic)
         tape.add(_build_tape_header(drill, order, entry.name))
         on_tape(tape)
@@ -197,6 +200,17 @@ async def run_drill(
             (link := latest_tape_link(scope.home, request.name)).unlink(missing_ok=True)
             link.symlink_to(named.absolute())
     return GradedTrial(grade(tape.recorder.events), named, tape.recorder.events)
+
+
+@contextmanager
+def _open_tape(path: Path, *, is_delayed: bool) -> Iterator[TextIO]:
+    """Open a new tape file and lock it until its last event is written."""
+    with (
+        hold_lock(path) as lock,
+        path.open("a", encoding="utf-8") as file,
+        delay_writes(file, lock) if is_delayed else nullcontext(file) as out,
+    ):
+        yield out
 
 
 async def _prepare_runtime(scope: OperationContext, drill: Drill, request: UpRequest) -> None:

@@ -18,7 +18,7 @@ from drillyard.system.locks import hold_lock, is_held
 FILE = "trial.lock"
 
 
-def hold_trial_lock(directory: Path) -> AbstractContextManager[None]:
+def hold_trial_lock(directory: Path) -> AbstractContextManager[int]:
     """Mark an existing cluster as running a trial for the duration of the block."""
     return hold_lock(directory / FILE)
 

@@ -33,13 +33,13 @@ def try_lock(handle: int, patience_s: float = 0.0) -> bool:
 
 
 @contextmanager
-def hold_lock(path: Path, patience_s: float | None = None) -> Iterator[None]:
-    """Hold the lock for the duration of the `with` block. Raises Busy on timeout."""
+def hold_lock(path: Path, patience_s: float | None = None) -> Iterator[int]:
+    """Hold the lock for the duration of the `with` block, and yield its file descriptor. Raises Busy on timeout."""
     handle = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
     try:
         if not try_lock(handle, LOCK_TIMEOUT_S if patience_s is None else patience_s):
             raise Busy(f"another command has locked {path}", "wait for it to finish or stop it, then try again")
-        yield
+        yield handle
     finally:
         os.close(handle)
 

@@ -78,7 +78,7 @@ def _decode_event(fields: object, place: str, *, is_first: bool) -> TapeEvent | 
 
 
 class Recorder:
-    """Writes and flushes each event immediately, so that a killed trial still leaves a partial tape."""
+    """Writes and flushes each event to `out` immediately, so that a killed trial still leaves a partial tape."""
 
     def __init__(self, out: TextIO, on_event: Callable[[TapeEvent], None] | None = None) -> None:
         self._out = out
@@ -115,7 +115,7 @@ class Recorder:
     def defer_callbacks(self) -> Iterator[None]:
         """Queue the `on_event` callbacks until the `with` block exits, then run them in time order.
 
-        Events are still written to the file immediately.
+        Events are still written immediately.
         """
         first, self._is_held = len(self._events), True
         try:
