@@ -166,11 +166,13 @@ class Yard:
         """
         from drillyard.drills.run import TrialRequest, random_seed, run_drill
         from drillyard.drills.trial.options import TrialOptions
-        from drillyard.operators.registry import NO_OPTIONS, Operator, create_operator
+        from drillyard.drills.trial.virtual_time import reject_if_sockets_needed
+        from drillyard.operators.registry import NO_OPTIONS, Operator, create_operator, option_needing_sockets
 
         options = TrialOptions.from_user_input(grade, time_limit_s, calls)
         seed = random_seed() if seed is None else seed
         given = operator_options or NO_OPTIONS
+        reject_if_sockets_needed(runtime, option_needing_sockets(given))  # before the operator starts its sandbox
         given.check(operator if isinstance(operator, str) else "")
         if isinstance(operator, str):
             operator = create_operator(operator, seed, self.home, print, name, given)

@@ -133,9 +133,9 @@ def _build_settings(file: CampaignFile, directory: Path) -> CampaignSettings:
     )
     build_trial_options(terms)
     for given in file.operators:
-        if entry_named(terms.runtime).is_virtual and isinstance(given, OperatorTable):
+        if isinstance(given, OperatorTable):
             virtual_time.reject_if_sockets_needed(
-                "`sandbox`" if given.sandbox else "`prometheus`" if given.prometheus else ""
+                terms.runtime, "`sandbox`" if given.sandbox else "`prometheus`" if given.prometheus else ""
             )
     return terms
 

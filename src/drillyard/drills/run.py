@@ -168,9 +168,8 @@ async def run_drill(
     operator = order.operator
     drill = apply_trial_options(load_for_cluster(order.drill, order.seed, order.cluster), operator, order.options)
     request, entry = build_cluster_request(drill, order.cluster), entry_named(order.cluster.runtime)
-    if entry.is_virtual:
-        virtual_time.reject_if_sockets_needed(operator.needs_sockets)
-    else:
+    virtual_time.reject_if_sockets_needed(entry.name, operator.needs_sockets)
+    if not entry.is_virtual:
         await _prepare_runtime(scope, drill, request)
         request = await scope.runtime.install_servers(request)  # before the tape's clock starts
     folder = order.tapes or tapes_directory(scope.home)

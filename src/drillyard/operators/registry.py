@@ -97,6 +97,11 @@ class OperatorOptions:
 NO_OPTIONS = OperatorOptions()
 
 
+def option_needing_sockets(options: OperatorOptions) -> str:
+    """Return the option, if any, that needs a cluster with real sockets."""
+    return "--sandbox" if options.sandbox else "--prometheus" if options.prometheus else ""
+
+
 @asynccontextmanager
 async def open_operator_factory(
     name: str, home: Path, notify: Callable[[str], None], options: OperatorOptions
@@ -197,14 +202,13 @@ def _create_program_operator(
     if program.has_mcp_placeholder(words):
         lazy_mcp.load()  # before the trial starts, so that the import does not count towards the operator's time
     started = program.OperatorProgram(words, place, notify, lazy_mcp.is_installed(), binary)
-    needs = "--sandbox" if options.sandbox else "--prometheus" if options.prometheus else ""
     return Operator(
         name,
         started.operate,
         place.isolation_description,
         connects_within_s=PROGRAM_START_S,
         is_client=True,
-        needs_sockets=needs or ("{pd_url}" if "pd_url" in placeholders else ""),
+        needs_sockets=option_needing_sockets(options) or ("{pd_url}" if "pd_url" in placeholders else ""),
     )
 
 

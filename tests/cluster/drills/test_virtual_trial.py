@@ -18,6 +18,7 @@ from drillyard.api import Yard
 from drillyard.drills import catalogue
 from drillyard.drills.grading import GradeResult
 from drillyard.drills.run import grade_tape
+from drillyard.errors import Misuse
 from drillyard.load.control import LoadFailed, RunningLoad
 from drillyard.model.tape import ActionEvent, CallEvent, CrashEvent, FaultEvent, StateEvent, events_of_type
 from drillyard.operators.registry import OperatorOptions, create_operator
@@ -232,6 +233,18 @@ def test_a_program_that_fails_is_graded_by_what_it_did(short):
 )
 def test_options_that_need_sockets_suggest_the_local_runtime(home, words):
     assert "--runtime local" in drill("run", "store-lost", "--runtime", "virtual", *words, code=2)["error"]["mend"]
+    assert not list(home.glob("tapes/*"))
+
+
+@pytest.mark.parametrize("option", ["sandbox", "prometheus"])
+def test_program_options_that_need_sockets_are_rejected_before_their_tools_are_needed(home, monkeypatch, option):
+    monkeypatch.setenv("PATH", "")  # neither bubblewrap, Docker nor Prometheus can be found
+    problem, operator = f"--{option} needs real sockets, which a virtual cluster does not have", "exec:/bin/sh"
+    error = drill("run", "store-lost", "--runtime", "virtual", "--operator", operator, f"--{option}", code=2)["error"]
+    assert (error["text"], error["mend"]) == (problem, "use --runtime local")
+    options = OperatorOptions(**{option: True})
+    with pytest.raises(Misuse, match=problem):
+        asyncio.run(Yard().drill("store-lost", operator, runtime="virtual", operator_options=options))
     assert not list(home.glob("tapes/*"))
 
 

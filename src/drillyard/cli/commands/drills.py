@@ -199,7 +199,8 @@ def run(name: str | None, suite: str | None, is_all: bool, is_random: bool, **wa
     from drillyard.drills.folders import check_hidden_from_sandbox
     from drillyard.drills.reports.text_report import TapePrinter
     from drillyard.drills.run import create_tape_directory, random_seed
-    from drillyard.operators.registry import OperatorOptions, open_operator_factory
+    from drillyard.drills.trial.virtual_time import reject_if_sockets_needed
+    from drillyard.operators.registry import OperatorOptions, open_operator_factory, option_needing_sockets
     from drillyard.output import console
     from drillyard.system.disk_space import check_space_for_trials
 
@@ -213,6 +214,7 @@ def run(name: str | None, suite: str | None, is_all: bool, is_random: bool, **wa
 
     async def execute() -> int:
         options = OperatorOptions(**{one.name: wanted[one.name] for one in fields(OperatorOptions)})
+        reject_if_sockets_needed(cluster["runtime"], option_needing_sockets(options))
         if suite and catalogue.is_folder(suite):
             check_hidden_from_sandbox(suite, options.sandbox_paths)
         async with open_operator_factory(wanted["operator"], yard.home, notify, options) as of:

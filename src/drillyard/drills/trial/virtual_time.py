@@ -19,9 +19,9 @@ from drillyard.runtimes.registry import entry_named
 CLUSTER_NAME = "drill"  # all virtual clusters can share this name, because each has its own home directory
 
 
-def reject_if_sockets_needed(needed_by: str) -> None:
-    """Raise Misuse if a feature needs real sockets. `needed_by` names that feature, or is "" if there is none."""
-    if needed_by:
+def reject_if_sockets_needed(runtime: str | None, needed_by: str) -> None:
+    """Raise Misuse if the runtime is virtual and the feature `needed_by`, unless it is "", needs real sockets."""
+    if needed_by and entry_named(runtime).is_virtual:
         raise Misuse(f"{needed_by} needs real sockets, which a virtual cluster does not have", "use --runtime local")
 
 
