@@ -88,6 +88,11 @@ class TapeEvent(metaclass=compat.LegacyEventConstructor):
         return json.dumps(asdict(self) | {"at": round(self.at, 3), "kind": self.kind}, ensure_ascii=False)
 
 
+def mask_path(json_text: str, path: str) -> str:
+    """Write a temporary directory as `~`, to keep tapes reproducible. An empty `path` masks nothing."""
+    return json_text.replace(json.dumps(path, ensure_ascii=False)[1:-1], "~") if path else json_text
+
+
 @dataclass(frozen=True, kw_only=True)
 class TrialEvent(TapeEvent):
     """The first event on every tape. Records the drill, its true causes and time limits, the operator and the seed."""

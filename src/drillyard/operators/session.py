@@ -33,6 +33,7 @@ from drillyard.model.tape import (
     DiagnosisEvent,
     ResolutionEvent,
     TapeEvent,
+    mask_path,
 )
 from drillyard.operators.toolset import Toolset
 from drillyard.operators.transcript import TranscriptWriter
@@ -115,6 +116,7 @@ class OperatorSession:
     clock: Callable[[], float] = lambda: 0.0  # returns the seconds since the trial began
     # How long each action waits for its turn, unless `serve` has taken that over.
     call_delay_s: float = field(default=0.0, init=False)
+    hidden_path: str = field(default="", init=False)  # a temporary directory, recorded as `~` in results
     page_times: dict[int, float] = field(default_factory=dict, init=False)  # page number -> `clock` when it was sent
     _turn: asyncio.Lock = field(default_factory=asyncio.Lock)
 
@@ -194,7 +196,7 @@ class OperatorSession:
                 took_s=round(loop.time() - began, 3),
                 outcome=answer.outcome.value,
                 why=answer.why,
-                answer=_to_truncated_json(answer.value),
+                answer=_to_truncated_json(answer.value, self.hidden_path),
             )
             self.record(event)
 
@@ -295,9 +297,9 @@ def _arguments_to_json(arguments: Mapping[str, Any]) -> dict[str, Any]:
     return {str(name): argument_to_json(value) for name, value in arguments.items()}
 
 
-def _to_truncated_json(value: Any) -> str:
-    """Serialise a result as JSON, truncated for the tape."""
-    text = "" if value is None else json.dumps(value, ensure_ascii=False, default=str)
+def _to_truncated_json(value: Any, hidden_path: str) -> str:
+    """Serialise a result as JSON for the tape. It is masked first, so that the path's length does not move the cut."""
+    text = "" if value is None else mask_path(json.dumps(value, ensure_ascii=False, default=str), hidden_path)
     return text if len(text) <= MAX_RECORDED_CHARS else f"{text[:MAX_RECORDED_CHARS]}…"
 
 

@@ -216,6 +216,23 @@ def test_a_load_that_cannot_begin_makes_its_trial_void(short, monkeypatch):
     )
 
 
+def test_a_truncated_answer_does_not_depend_on_the_path_of_the_home(tmp_path):
+    async def read_logs(session):
+        [page] = await session.pages_after(0)
+        for lines in range(5, 20):  # the error with the path is last, so it moves across the cut
+            await session.act("logs", member=page.members[0], lines=lines)
+        session.close("escalated")
+
+    def answers(home):
+        trial = asyncio.run(Yard(home).drill("bad-config", read_logs, seed=1, runtime="virtual", time_limit_s=60))
+        return [event.answer for event in events_of_type(trial.events, ActionEvent)]
+
+    found = answers(tmp_path / "a")
+    assert any("~/deployments/drill/config/" in answer for answer in found)
+    assert found[-1].endswith("…")
+    assert answers(tmp_path / ("long" * 50)) == found
+
+
 def test_a_trial_without_its_mcp_client_is_void(short):
     options = OperatorOptions(connect_timeout_s=1)
     found = asyncio.run(Yard().drill(short, "mcp", seed=1, runtime="virtual", operator_options=options))

@@ -118,6 +118,7 @@ def _create_session(cluster: ClusterAccess, plan: TrialPlan, tape: LiveTape) -> 
         terms=replace(terms, current_members=lambda: [one.name for one in cluster.deployment.members]),
         clock=tape.now,
     )
+    session.hidden_path = tape.recorder.hidden_path
     if is_virtual:
         session.call_delay_s = rules.call_delay_s
     if plan.operator.is_client:

@@ -18,7 +18,7 @@ from drillyard.inputs.documents import parse_json, replace_surrogates, validate_
 from drillyard.inputs.files import read_lines
 from drillyard.inputs.limits import BadInput, short_repr
 from drillyard.inputs.records import convert
-from drillyard.model.tape import EVENTS, EVENTS_FORMAT, FORMAT, TapeEvent, TapeEventKind
+from drillyard.model.tape import EVENTS, EVENTS_FORMAT, FORMAT, TapeEvent, TapeEventKind, mask_path
 
 TICK_S = 0.5
 OTHER_FILE = "pass the tape path that `drillyard drill run` printed"
@@ -86,7 +86,7 @@ class Recorder:
         self._events: list[TapeEvent] = []
         self._history: TrialHistory | None = None
         self._is_held = False
-        self.hidden_path = ""  # a temporary directory, written as `~` to keep tapes reproducible
+        self.hidden_path = ""  # see `mask_path`
 
     @property
     def events(self) -> tuple[TapeEvent, ...]:
@@ -101,8 +101,7 @@ class Recorder:
         return self._history
 
     def add(self, at: float, event: TapeEvent) -> None:
-        line = replace_surrogates(replace(event, at=at).line())
-        line = line.replace(self.hidden_path, "~") if self.hidden_path else line
+        line = replace_surrogates(mask_path(replace(event, at=at).line(), self.hidden_path))
         self._out.write(line + "\n")
         self._out.flush()
         self._events.append(convert(json.loads(line), type(event), "an event"))  # match what a reader will decode
