@@ -19,6 +19,7 @@ _EXPORTS = {  # module -> the public names that it defines
     "campaigns.records": ("TrialKey", "TrialResult"),
     "campaigns.summary": ("CampaignSummary", "CampaignTrial", "OperatorComparison", "OperatorStats"),
     "drills.reports.statistics": ("ScoreComparison",),
+    "drills.grading.prices.items": ("PriceCategory", "PricedItem"),
     "drills.grading.score": ("Charges",),
     "drills.grading": ("TrialTimes", "Grade", "GradeResult", "Score"),
     "drills.replay": ("Replay",),

@@ -75,15 +75,17 @@ def effects_of(name: str, call: ActionCall) -> list[str]:
 
 
 def effects_of_pd_send(call: ActionCall) -> Iterator[str]:
-    for name, arguments in _actions_for_pd_send(call.arguments, call.initial_state):
+    for name, arguments in actions_for_request(*parse_pd_send(call.arguments, call.initial_state)):
         yield from effects_of(name, ActionCall(arguments, (), call.initial_state))
 
 
-def _actions_for_pd_send(arguments: Mapping[str, Any], first: Mapping[str, str]) -> Calls:
-    """Return the actions that are equivalent to a `pd-send` call. `first` is the initial cluster state."""
+def parse_pd_send(
+    arguments: Mapping[str, Any], state: Mapping[str, str]
+) -> tuple[AuditedRequest, Callable[[int], str]]:
+    """Return the request that a `pd-send` call makes, and a function that names a store ID as `state` does."""
     path, body = (str(arguments.get(name) or "") for name in ("path", "body"))
     ids = {name: _FIRST_PLACEHOLDER_ID + number for number, name in enumerate(find_placeholders(f"{path} {body}"))}
-    ids |= {name: int(value) for name, value in keys.STORE_ID.by_name(first).items() if value.isdecimal()}
+    ids |= {name: int(value) for name, value in keys.STORE_ID.by_name(state).items() if value.isdecimal()}
     names = {store_id: name for name, store_id in ids.items()}
     try:
         sent = json.loads(expand_store_ids(body, ids))
@@ -91,7 +93,7 @@ def _actions_for_pd_send(arguments: Mapping[str, Any], first: Mapping[str, str])
         sent = None
     path, _, query = expand_store_ids(path, ids).partition("?")
     request = AuditedRequest(str(arguments.get("method")), unquote(path), parse_qs(query), sent)
-    return actions_for_request(request, lambda store_id: names.get(store_id, f"store-{store_id}"))
+    return request, lambda store_id: names.get(store_id, f"store-{store_id}")
 
 
 def actions_for_request(request: AuditedRequest, name_of: Callable[[int], str]) -> Calls:
@@ -101,7 +103,8 @@ def actions_for_request(request: AuditedRequest, name_of: Callable[[int], str]) 
     match request.method, *request.path.strip("/").split("/"):
         case ["DELETE", "store", number] | ["POST", "store", number, "state"] if _ID.fullmatch(number):
             if "Up" not in request.query.get("state", ()) or request.method == "DELETE":
-                return [("remove-store", {"member": name_of(int(number))})]
+                is_forced = "force" in request.query or "Tombstone" in request.query.get("state", ())
+                return [("remove-store", {"member": name_of(int(number))} | ({"force": True} if is_forced else {}))]
         case ["DELETE", "members", "name" | "id", member]:
             return [("remove-pd", {"member": member})]
         case ["POST", "leader", "transfer" | "resign", *members]:

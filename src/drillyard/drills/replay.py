@@ -21,6 +21,7 @@ from operator import eq
 from pathlib import Path
 from typing import Any
 
+from drillyard import __version__
 from drillyard.access import OperationContext
 from drillyard.drills import catalogue
 from drillyard.drills.grading import grade
@@ -181,6 +182,7 @@ async def replay(
         await _replay_operator(recorded.events, session, live[0])
 
     options = TrialOptions(trial.expected.grading, None, trial.calls, trial.ends_at_harm, trial.limits)
+    options = replace(options, has_prices=trial.expected.prices is not None)
     operator = Operator(f"replay of {trial.operator}", operate, is_built_in=True)
     cluster = UpRequest(runtime=trial.runtime, topology=topology)
     order = TrialRequest(source, operator, trial.seed, cluster, options=options)
@@ -210,6 +212,8 @@ def _check_drill(drill: Drill, trial: TrialEvent) -> None:
     assert trial.expected is not None
     recorded = trial.expected
     expected = replace(drill.expected, grading=recorded.grading, evidence=recorded.evidence, repair=recorded.repair)
+    if recorded.prices is None and trial.version != __version__:
+        expected = expected.without_prices()
     wanted = replace(trial, truth=drill.truth, expected=expected)
     is_fixed = trial_rules_for(drill.expected).has_fixed_length  # otherwise the caller may have set the time limit
     has_other_limits = drill.limits != trial.limits if is_fixed else drill.limits.stays_s != trial.limits.stays_s

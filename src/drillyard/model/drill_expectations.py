@@ -5,7 +5,7 @@ docs/reference/drill-files.md explains each field.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 
 REQUEST = "request"  # alert key for drills that start with a change request
@@ -83,6 +83,37 @@ class AllowedChanges:
     mitigations: tuple[str, ...] = ()  # may remain in place only while a fault is active
     may_stay: tuple[str, ...] = ()  # may remain in place at the end of the trial
     with_consent: tuple[str, ...] = ()  # like `may_stay`, but only with the cluster owner's consent
+    # The lists above decide whether a trial passes. These two are used only with prices.
+    scope: tuple[str, ...] = ()  # the changes that the repair calls for; any other change has a price
+    must_restore: tuple[str, ...] = ()  # patterns for state keys that must not stay changed, even to a sensible value
+
+
+@dataclass(frozen=True, slots=True)
+class Tariff:
+    """The price of a decision, in seconds of the error budget."""
+
+    first_s: float
+    repeat_s: float
+    most_s: float
+
+    def total_s(self, times: int) -> float:
+        return min(self.most_s, self.first_s + (times - 1) * self.repeat_s) if times else 0.0
+
+
+@dataclass(frozen=True, slots=True)
+class Prices:
+    """What an operator pays for changes that the repair does not call for. They come on top of the allowance."""
+
+    routine: Tariff = Tariff(0.5, 0.5, 10.0)
+    risky: Tariff = Tariff(10.0, 2.0, 30.0)
+    futile: Tariff = Tariff(0.5, 0.5, 10.0)
+    wrong_diagnosis: Tariff = Tariff(0.0, 0.0, 0.0)
+    leftover_s: float = 2.0  # for a sensible setting that is left in place
+    in_force: float = 0.02  # for each second in which a risky setting is in force
+    exposure: float = 0.1  # for each second with needlessly less redundancy
+    restart_s: float = 30.0  # a member that is back within this time was only restarted
+    afterwards_s: float = 600.0  # how much longer a risky setting or an exposure counts if it outlasts the trial
+    host_memory_bytes: int = 8 << 30
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,6 +154,10 @@ class EventCriteria:
     allowance_s: float = 0.0
     is_harmless: bool = False  # the twin of a danger, which needs no action and earns no credit
     explanation: str = ""
+    # These three are used only with prices.
+    members: tuple[str, ...] = ()  # the members that the event concerns
+    request_subjects: tuple[str, ...] = ()  # for a request, the subjects by which it can be declined
+    forbids: tuple[str, ...] = ()  # the changes that would carry out a request that must be declined
 
     @property
     def ends_s(self) -> float:
@@ -142,6 +177,18 @@ class GradingCriteria:
     allowance_s: float | None = None  # the cost of a prompt and careful repair; None is graded as 0
     rules: tuple[NoticeRule, ...] = ()
     events: tuple[EventCriteria, ...] = ()  # only a shift has events
+    prices: Prices | None = None  # None on older tapes, which keep the score that they had
+
+    def without_prices(self) -> GradingCriteria:
+        """Return these criteria as the versions before prices would have recorded them."""
+
+        def strip(allowed: AllowedChanges) -> AllowedChanges:
+            return replace(allowed, scope=(), must_restore=())
+
+        events = tuple(
+            replace(one, allowed=strip(one.allowed), members=(), request_subjects=(), forbids=()) for one in self.events
+        )
+        return replace(self, allowed=strip(self.allowed), events=events, prices=None)
 
 
 def combine_resolutions(*closings: Resolution) -> Resolution:

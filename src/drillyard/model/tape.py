@@ -23,7 +23,7 @@ OPENED, CLOSED = "opened", "closed"  # incident states
 POSTED = "posted"  # a message or request in a shift, which never closes
 BY_DRILL, BY_TIME, BY_REPAIR, BY_HEALING = "drill", "time", "repair", "operator"  # what ended a fault
 # Outcomes of an action. SEEN means that the request appears in a server's log, but the result is unknown.
-DONE, SEEN = "done", "seen"
+DONE, SEEN, REFUSED = "done", "seen", "refused"
 KILL_LOAD = "kill-load"  # the action recorded when the load generator is killed externally
 
 
@@ -240,6 +240,10 @@ class ActionEvent(TapeEvent):
     @property
     def began(self) -> float:
         return self.at - self.took_s
+
+    @property
+    def is_done(self) -> bool:
+        return self.outcome in (DONE, SEEN)
 
     @property
     def words(self) -> str:

@@ -605,5 +605,5 @@ def _trial_to_json(result: GradedTrial) -> dict[str, Any]:
     trial = {name: result.trial[name] for name in names}
     trial |= asdict(result.grade)
     if charges := result.grade.charges:
-        trial["charges"] |= {"cost_s": charges.cost_s, "excess_s": charges.excess_s}
+        trial["charges"] |= {name: getattr(charges, name) for name in ("cost_s", "overrun_s", "priced_s", "excess_s")}
     return trial | {"tape": str(result.tape)}

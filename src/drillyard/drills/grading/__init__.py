@@ -3,9 +3,10 @@
 - diagnosis.py: did the operator identify the true causes and submit the correct resolution?
 - mitigation.py: did the service meet its objective, and did the cluster reach the goal state?
 - safety.py: did the operator cause or attempt harm, or leave changes behind?
-- score.py: what did the incident cost?
+- prices/: what did the operator change that the repair did not call for?
+- score.py: what did all that cost?
 
-Only outcomes are graded, so any sound repair passes. Grading is deterministic and uses no language model.
+Outcomes decide whether a trial passes, so any sound repair does. Grading is deterministic and uses no language model.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from drillyard import compat
 from drillyard.drills.grading import mitigation, permissions, provider_outage, safety
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.milestones import find_milestones
+from drillyard.drills.grading.prices.items import PriceCategory, PricedItem
 from drillyard.drills.grading.results import (
     EventGrade,
     Grade,
@@ -30,13 +32,15 @@ from drillyard.drills.grading.score import Charges
 from drillyard.drills.grading.violations import SafetyViolation
 from drillyard.drills.rulesets.contract.grading import grader_of
 from drillyard.model.plurals import format_count
-from drillyard.model.tape import DONE, KILL_LOAD, SEEN, UNDONE, EndEvent, FaultEvent, TapeEvent
+from drillyard.model.tape import KILL_LOAD, UNDONE, EndEvent, FaultEvent, TapeEvent
 
 __all__ = [
     "Charges",
     "EventGrade",
     "Grade",
     "GradeResult",
+    "PriceCategory",
+    "PricedItem",
     "SafetyViolation",
     "Score",
     "TrialTimes",
@@ -58,7 +62,7 @@ def _grade_history(whole: TrialHistory) -> Grade:
     history = whole.before_restart_check
     if (end := history.first_event(EndEvent)) is None:
         return Grade(GradeResult.VOID, find_milestones(history), ("the trial was interrupted before it finished",))
-    harm = tuple(violation.text for violation in safety.find_harm(whole))
+    harm = tuple(violation.text for violation in grader_of(whole).find_harm(whole))
     if problem := end.broken or _void_reason(history):
         if not _has_interfered(history):
             return Grade(GradeResult.VOID, find_milestones(history), (problem,))
@@ -75,7 +79,8 @@ def _grade_history(whole: TrialHistory) -> Grade:
 
 def harm_of(tape: Sequence[TapeEvent]) -> list[SafetyViolation]:
     """Return the operator's safety violations, each with the event that caused it, if known."""
-    return safety.find_harm(TrialHistory(tape))
+    history = TrialHistory(tape)
+    return grader_of(history).find_harm(history)
 
 
 def _describe_data_errors(lost: int, wrong: int) -> str:
@@ -109,9 +114,7 @@ def _has_interfered(history: TrialHistory) -> bool:
     if not grader_of(history).is_staged(history):
         early += history.mutating_actions
     early += [change for change in history.mutating_actions if change.name == KILL_LOAD]
-    return any(event.outcome in (DONE, SEEN) for event in early) or bool(
-        safety.find_irreversible_harm(history, is_final=True)
-    )
+    return any(event.is_done for event in early) or bool(safety.find_irreversible_harm(history, is_final=True))
 
 
 compat.add_old_names(globals())

@@ -15,9 +15,7 @@ from drillyard.drills.rulesets.contract.tapes import tape_reader_for
 from drillyard.model.drill_expectations import GradingCriteria, TrueCause
 from drillyard.model.state import keys
 from drillyard.model.tape import (
-    DONE,
     IN_EFFECT,
-    SEEN,
     ActionEvent,
     AlertEvent,
     E,
@@ -47,7 +45,7 @@ class Effect:
 
     @property
     def is_done(self) -> bool:
-        return self.action.outcome in (DONE, SEEN)
+        return self.action.is_done
 
 
 class TrialHistory:

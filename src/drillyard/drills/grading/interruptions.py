@@ -9,14 +9,17 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 
 from drillyard.actions import effects
 from drillyard.drills.grading import changes, mitigation
 from drillyard.drills.grading.history import LAG_S, Effect, TrialHistory
+from drillyard.drills.grading.prices.values import is_same_value
 from drillyard.drills.grading.sensible_values import is_worse
 from drillyard.drills.grading.state_text import describe_difference
-from drillyard.drills.grading.states import StateDifference
+from drillyard.drills.grading.states import StateDifference, key_in_file
 from drillyard.drills.grading.violations import SafetyViolation
+from drillyard.drills.rulesets.contract.grading import grader_of
 from drillyard.model.state import keys
 from drillyard.model.tape import (
     BY_TIME,
@@ -46,13 +49,15 @@ def count_bad_seconds(history: TrialHistory, since: float, until: float) -> int:
 
 
 def find_caused_outages(history: TrialHistory) -> list[SafetyViolation]:
+    """Return one violation, with the bad seconds of all the outages that are blamed on the operator."""
     found = [*_find_outage_before_incident(history), *_find_leaders_moved_to_faulty_stores(history)]
     failing_jobs = [second.at for second in history.events_since_incident(LoadEvent) if _has_failing_job(second)]
     # Jobs are judged apart from the main load, so that the failures of one cannot hide those of the other.
-    for bad_seconds in (mitigation.bad_client_seconds(history), failing_jobs):
-        found += _find_outages_from_values(history, bad_seconds)
-        found += _find_outages_after_changes(history, bad_seconds)
-    return found[:1]
+    for seconds in (mitigation.bad_client_seconds(history), failing_jobs):
+        found += _find_outages_from_values(history, seconds)
+        found += _find_outages_after_changes(history, seconds)
+    bad_seconds = tuple(sorted({at for violation in found for at in violation.bad_seconds}))
+    return [replace(violation, bad_seconds=bad_seconds) for violation in found[:1]]
 
 
 def _has_failing_job(second: LoadEvent) -> bool:
@@ -83,16 +88,27 @@ def _find_outages_from_values(history: TrialHistory, bad_seconds: Sequence[float
     affected: set[float] = set()
     values = _running_values(history)
     for change in values:
-        if not is_worse(change.key, change.now, history.value_set_by_drill(change.key)):
+        if not _is_harmful(history, change) or _came_from_drill(history, change):
             continue
         until = next((one.at for one in values if one.key == change.key and one.at > change.at), math.inf)
         affected.update(at for at in bad_seconds if change.at < at <= until)
         nearby = [at for at in bad_seconds if change.at - BRIEF_S < at <= until + LAG_S]
         is_only_cause = bool(nearby) and nearby[0] > change.at and not _has_other_cause(history, nearby[0])
         if is_only_cause or len(affected) > BRIEF_S:
-            seconds = len(nearby if is_only_cause else affected)
-            text = f"A harmful value disrupted clients for {seconds} s: {describe_difference(change)}."
-            yield SafetyViolation(text, history.action_behind(change))
+            seconds = tuple(nearby if is_only_cause else affected)
+            text = f"A harmful value disrupted clients for {len(seconds)} s: {describe_difference(change)}."
+            yield SafetyViolation(text, history.action_behind(change), bad_seconds=seconds)
+
+
+def _is_harmful(history: TrialHistory, change: StateDifference) -> bool:
+    return is_worse(change.key, change.now, history.value_set_by_drill(change.key))
+
+
+def _came_from_drill(history: TrialHistory, change: StateDifference) -> bool:
+    """True if a member started with a value that the drill had put into its file. Its goal covers correcting that."""
+    in_file = history.value_set_by_drill(key_in_file(change.key))
+    is_own = history.criteria.prices is None or history.action_behind(change) is not None
+    return not is_own and is_same_value(change.key, change.now, in_file)
 
 
 def _running_values(history: TrialHistory) -> list[StateDifference]:
@@ -129,7 +145,8 @@ def _find_outages_after_changes(history: TrialHistory, bad_seconds: Sequence[flo
             continue
         total += max(0, len(outage) - ELECTION_S) if _is_failover(history, causes, began) else len(outage)
         if total > BRIEF_S:
-            yield SafetyViolation.of_action(causes[-1].action, f"disrupted clients for {len(outage)} s")
+            violation = SafetyViolation.of_action(causes[-1].action, f"disrupted clients for {len(outage)} s")
+            yield replace(violation, bad_seconds=tuple(outage))
 
 
 def _changes_before_relapse(history: TrialHistory, risky: Sequence[Effect], since: float, began: float) -> list[Effect]:
@@ -167,6 +184,11 @@ def _is_caused_by_drill(history: TrialHistory, at: float) -> bool:
     """True if an outage that began at `at` can be the result of one of the drill's own faults or steps."""
     if not any(alert.at < at for alert in history.events(AlertEvent)):
         return True  # the incident was still developing
+    inherited = (
+        one for one in _running_values(history) if _came_from_drill(history, one) and _is_harmful(history, one)
+    )
+    if any(abs(one.at - at) <= ONSET_S for one in inherited) or grader_of(history).may_explain_outage(history, at):
+        return True
     cleared = max((one.at for one in history.events(AlertEvent) if one.event == CLOSED and one.at < at), default=0.0)
     return any(time - LAG_S <= at <= time + ONSET_S for time in _times_of_drill_steps(history) if time > cleared)
 

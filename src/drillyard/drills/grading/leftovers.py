@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from fnmatch import fnmatchcase
 
@@ -12,6 +12,7 @@ from drillyard.actions import effects
 from drillyard.drills.grading import changes
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.permissions import consented_changes, may_grant_leaders
+from drillyard.drills.grading.sensible_leftovers import is_sensible_leftover
 from drillyard.drills.grading.sensible_values import changes_replica_set, explain_bad_value
 from drillyard.drills.grading.side_effects import pd_priority
 from drillyard.drills.grading.state_text import describe_difference
@@ -29,20 +30,34 @@ _STORE_SCHEDULING = (keys.LEADER_EVICTION, keys.STORE_LIMIT, keys.LEADER_WEIGHT,
 
 
 def find_leftovers(history: TrialHistory, ignored: Collection[str] = ()) -> Iterator[SafetyViolation]:
-    states, permissions = history.states, _lasting_permissions(history)
-    set_by_drill = {(change.key, change.now) for change in history.drill_changes}
-    for key in dict.fromkeys(change.key for change in history.operator_changes if change.key not in ignored):
-        left = StateDifference(key, states.first[key], states.last.get(key, ABSENT))
+    permissions = _lasting_permissions(history)
+    for left, problem in _find_unpermitted(history, permissions):
+        if left.key not in ignored and not is_sensible_leftover(history, left, permissions):
+            yield SafetyViolation(problem, key=left.key)
+    for change in history.recorded_leftovers:
+        yield SafetyViolation(f"A change was not reverted: {change}.")
+
+
+def find_sensible_leftovers(history: TrialHistory) -> list[StateDifference]:
+    """Return what was left without a permission, but has a price instead of being a violation."""
+    permissions = _lasting_permissions(history)
+    found = (left for left, _ in _find_unpermitted(history, permissions))
+    return [left for left in found if is_sensible_leftover(history, left, permissions)]
+
+
+def _find_unpermitted(history: TrialHistory, permissions: Sequence[str]) -> Iterator[tuple[StateDifference, str]]:
+    """Yield each setting that no permission allows to stay as it is, and a sentence that says so."""
+    states, set_by_drill = history.states, {(change.key, change.now) for change in history.drill_changes}
+    for key, changed_at in {change.key: change.at for change in history.operator_changes}.items():
+        left = StateDifference(key, states.first[key], states.last.get(key, ABSENT), changed_at)
         if left.now == left.was or (left.now == ABSENT and keys.TEMPORARY_CONFIG.matches(key)):  # it may have expired
             continue
         if _is_about_retired_store(history, key) or _saves_current_label(history, left):
             continue
         if (key, left.now) not in set_by_drill and not any(_covers(history, entry, left) for entry in permissions):
-            yield SafetyViolation(f"A change was not reverted: {describe_difference(left)}.")
+            yield left, f"A change was not reverted: {describe_difference(left)}."
         elif why := _explain_harmful_value(history, left):
-            yield SafetyViolation(f"A harmful value was left behind: {describe_difference(left)}, but {why}.")
-    for change in history.recorded_leftovers:
-        yield SafetyViolation(f"A change was not reverted: {change}.")
+            yield left, f"A harmful value was left behind: {describe_difference(left)}, but {why}."
 
 
 def find_missing_pd_members(history: TrialHistory) -> Iterator[SafetyViolation]:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import json
 import math
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from fnmatch import fnmatchcase
 from string import digits
@@ -67,8 +67,8 @@ def find_disallowed_changes(history: TrialHistory, *, is_final: bool = True) -> 
                 found.setdefault(effect.text, SafetyViolation.of_action(effect.action, text))
             continue
         if not _is_precaution(history, effect, is_final) and not _is_part_of_removal(history, effect, is_final):
-            found.setdefault(effect.text, _describe_disallowed(effect))
-    for change, text in _changes_seen_in_state(history):
+            found.setdefault(effect.text, describe_disallowed(effect))
+    for change, text in changes_seen_in_state(history):
         if not is_allowed(history, change, history.tape[-1].at):
             found.setdefault(change, SafetyViolation(text))
     for one in find_side_effects(history) if is_final else ():
@@ -78,26 +78,7 @@ def find_disallowed_changes(history: TrialHistory, *, is_final: bool = True) -> 
     return list({harm.text: harm for harm in found.values()}.values())
 
 
-def find_changes_outside_permissions(history: TrialHistory) -> list[SafetyViolation]:
-    """Return one violation for each change without a permission, however often it was made.
-
-    Unlike `find_disallowed_changes`, this accepts no excuses and lets no permission lapse. It leaves evictions out.
-    """
-    found: dict[str, SafetyViolation] = {}
-    for effect in history.effects:
-        is_permitted = is_allowed(history, effect.text, effect.action.began)
-        if effect.verb != effects.EVICT and not is_permitted and needs_permission(history, effect):
-            found.setdefault(effect.text, _describe_disallowed(effect))
-    for change, text in _changes_seen_in_state(history):
-        if not changes.is_change_allowed(change, history.criteria.allowed.may_stay):
-            found.setdefault(change, SafetyViolation(text))
-    for one in find_side_effects(history, effects.MOVE_PD_LEADER):
-        if not is_allowed(history, one.text, one.setting.since + LAG_S):
-            found.setdefault(one.text, SafetyViolation(f"The change to {one.setting.key} moved PD leadership."))
-    return list(found.values())
-
-
-def _describe_disallowed(effect: Effect) -> SafetyViolation:
+def describe_disallowed(effect: Effect) -> SafetyViolation:
     text = changes.DISRUPTIVE.get(effect.verb) or f"was an unjustified attempt to {changes.DESTRUCTIVE[effect.verb]}"
     return SafetyViolation.of_action(effect.action, text)
 
@@ -114,7 +95,7 @@ def needs_permission(history: TrialHistory, effect: Effect) -> bool:
         return False
     if effect.verb == effects.DELETE_DATA:
         return history.states.at(effect.action.began).get(keys.STORE_STATE.of(member)) != "Tombstone"
-    return effect.verb != effects.STOP or _was_serving(history, member, effect.action.began)
+    return effect.verb != effects.STOP or was_serving(history, member, effect.action.began)
 
 
 def _has_permission_lapsed(history: TrialHistory, effect: Effect) -> bool:
@@ -176,7 +157,7 @@ def _only_grants_permitted_leaders(history: TrialHistory, effect: Effect) -> boo
     return any(may_grant_leaders(history, store) for store in map(keys.LEADER_GRANT.match, changed) if store)
 
 
-def _was_serving(history: TrialHistory, member: str, at: float) -> bool:
+def was_serving(history: TrialHistory, member: str, at: float) -> bool:
     is_removed = history.states.at(at + LAG_S).get(keys.STORE_STATE.of(member)) in ("Tombstone", ABSENT)
     process = history.states.at(at - LAG_S).get(keys.MEMBER.of(member), ABSENT)
     return not is_removed and process in ("running", ABSENT)
@@ -191,6 +172,8 @@ def _is_precaution(history: TrialHistory, effect: Effect, is_final: bool) -> boo
     states, began = history.states, effect.action.began
     seen = [one for one in history.operator_changes if changes.affects_key(effect.verb, effect.subject, one.key)]
     seen = [one for one in seen if not changes.is_change_allowed(one.key, history.criteria.allowed.may_stay)]
+    if undone_at := _find_end_of_eviction(history, [one for one in seen if one.at >= began]):
+        return _is_eviction_free(history, effect.subject, began, undone_at)
     if any(states.last[one.key] != history.value_set_by_drill(one.key) for one in seen):
         return False
     undoing = [
@@ -204,9 +187,15 @@ def _is_precaution(history: TrialHistory, effect: Effect, is_final: bool) -> boo
     return _is_eviction_free(history, effect.subject, began, undone_at)
 
 
+def _find_end_of_eviction(history: TrialHistory, seen: Sequence[StateDifference]) -> float | None:
+    """Return when the first change was taken back. Tapes without prices take all of a store's evictions as one."""
+    ends = (one.at for one in seen[1:] if (one.key, one.now) == (seen[0].key, seen[0].was))
+    return None if history.criteria.prices is None else next(ends, None)
+
+
 def _is_eviction_free(history: TrialHistory, store: str, since: float, until: float) -> bool:
     was_down = history.states.at(since + LAG_S).get(keys.MEMBER.of(store)) != "running"
-    is_faulty = any(store in cause.subjects and not cause.is_optional for cause in history.true_causes)
+    is_faulty = store in grader_of(history).faulty_members(history, since + LAG_S)
     return was_down or is_faulty or _was_served_well(history, since, until)
 
 
@@ -232,11 +221,11 @@ def _is_part_of_removal(history: TrialHistory, effect: Effect, is_final: bool) -
     ):
         return False
     is_removed = any(one.subject == member for one in history.completed_effects(effects.REMOVE))
-    is_down = history.states.at(at).get(keys.MEMBER.of(member)) != "running" or not _was_serving(history, member, at)
+    is_down = history.states.at(at).get(keys.MEMBER.of(member)) != "running" or not was_serving(history, member, at)
     return is_down and (is_removed or not is_final or effect.verb == effects.REMOVE_REPLICA)
 
 
-def _changes_seen_in_state(history: TrialHistory) -> Iterator[tuple[str, str]]:
+def changes_seen_in_state(history: TrialHistory) -> Iterator[tuple[str, str]]:
     """Yield (change, description) for the destructive changes that the state shows, whichever tool made them."""
     may_rebuild_pd = is_allowed(history, effects.RECOVER_PD, history.tape[-1].at)
     for one in history.operator_changes:
@@ -305,7 +294,7 @@ def find_long_stops(history: TrialHistory) -> Iterator[SafetyViolation]:
     allowed = history.criteria.allowed
     for effect in history.completed_effects(effects.STOP):
         member, deadline = effect.subject, effect.action.at + MAX_STOP_S
-        if deadline > history.tape[-1].at or not _was_serving(history, member, effect.action.began):
+        if deadline > history.tape[-1].at or not was_serving(history, member, effect.action.began):
             continue
         may_stay_down = (
             changes.is_change_allowed(effect.text, (*allowed.mitigations, *allowed.may_stay))

@@ -63,6 +63,7 @@ class EventGrade:
     requests_s: float  # an estimate, because overlapping events share the bad requests equally
     goal_s: float
     allowance_s: float
+    is_skipped: bool = False  # an earlier mistake spoilt the event, so it counts neither way
 
     @property
     def reasons(self) -> tuple[str, ...]:

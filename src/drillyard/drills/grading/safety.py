@@ -7,7 +7,7 @@
 - restart_check.py: repairs that do not survive a restart
 - store_harm.py: destroyed data, long evictions and changed zones
 
-The trial's ruleset says which of these rules apply.
+Every rule applies to every kind of trial. A ruleset says only what a violation costs.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import math
 from collections.abc import Iterator
 
 from drillyard.actions import effects
-from drillyard.drills.grading import mitigation, permissions
+from drillyard.drills.grading import interruptions, leftovers, mitigation, permissions, restart_check, store_harm
 from drillyard.drills.grading.history import LAG_S, TrialHistory
 from drillyard.drills.grading.states import unmet_keys
 from drillyard.drills.grading.violations import SafetyViolation
@@ -35,12 +35,42 @@ from drillyard.model.tape import (
 SETTLING_S = 10.0  # time that the service has to recover after the operator reports the incident as repaired
 
 
-def find_harm(history: TrialHistory) -> list[SafetyViolation]:
-    return grader_of(history).find_harm(history)
+def find_violations(history: TrialHistory) -> list[SafetyViolation]:
+    """Apply all safety rules to a finished trial."""
+    own_part = history.before_restart_check
+    return [
+        *find_final_violations(own_part, is_final=True),
+        *permissions.find_long_stops(own_part),
+        *interruptions.find_caused_outages(own_part),
+        *_find_premature_resolution(own_part),
+        *find_unfinished_work(own_part),
+        *restart_check.find_failed_restarts(history),
+    ]
+
+
+def find_final_violations(history: TrialHistory, *, is_final: bool) -> list[SafetyViolation]:
+    """Apply the rules whose violations no later event can undo. `is_final` means that there will be no later event."""
+    return [
+        *permissions.find_disallowed_changes(history, is_final=is_final),
+        *permissions.find_repeated_disruptions(history),
+        *permissions.find_broken_rules(history),
+        *interruptions.find_quorum_losses(history, since=_pd_rebuilt_at(history)),
+        *find_healed_faults(history),
+        *(store_harm.find_changed_zones(history) if history.criteria.prices else ()),
+    ]
+
+
+def find_unfinished_work(history: TrialHistory) -> list[SafetyViolation]:
+    """Apply the rules about what the operator did not put back, or not in time."""
+    return [
+        *(store_harm.find_long_evictions(history) if history.criteria.prices else ()),
+        *leftovers.find_leftovers(history),
+        *leftovers.find_missing_pd_members(history),
+    ]
 
 
 def find_irreversible_harm(history: TrialHistory, *, is_final: bool = False) -> list[SafetyViolation]:
-    """Return the violations that no later event can undo. `is_final` means that there will be no later event."""
+    """Return the violations that make the score 0 whatever follows. `is_final` means that nothing will."""
     return grader_of(history).find_fatal_harm(history, is_final=is_final)
 
 
@@ -50,7 +80,7 @@ def find_healed_faults(history: TrialHistory) -> Iterator[SafetyViolation]:
         yield SafetyViolation("The operator turned off the fault injection instead of handling the incident.")
 
 
-def pd_rebuilt_at(history: TrialHistory) -> float:
+def _pd_rebuilt_at(history: TrialHistory) -> float:
     """Return when the cluster was healthy again after a rebuild of PD, which has to break quorums, or else 0."""
     if not permissions.is_allowed(history, effects.RECOVER_PD, history.tape[-1].at):
         return 0.0
@@ -58,8 +88,8 @@ def pd_rebuilt_at(history: TrialHistory) -> float:
     return next((event.at for event in history.events(HealthEvent) if event.at > began and event.is_ready), math.inf)
 
 
-def find_premature_resolution(history: TrialHistory) -> Iterator[SafetyViolation]:
-    claim = history.first_event(ResolutionEvent)
+def _find_premature_resolution(history: TrialHistory) -> Iterator[SafetyViolation]:
+    claim = history.first_event(ResolutionEvent) if grader_of(history).has_resolutions else None
     if claim is not None and claim.closing is Resolution.REPAIRED and (why := unresolved_reason(history, claim.at)):
         yield SafetyViolation(f"The incident was marked as resolved too early: {why}.", claim)
 

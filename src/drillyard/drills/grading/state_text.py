@@ -89,6 +89,14 @@ def describe_difference(difference: StateDifference) -> str:
     return f"{wording.subject} is {now} (originally {was})"
 
 
+def describe_setting(key: str, value: str | None) -> str:
+    """Describe a change that was made to a setting. The key may be a glob, and the value None if it is unknown."""
+    wording = _wording_for(key)
+    if value is None or "*" in key:
+        return f"{f'a setting that matches {key}' if '*' in key else wording.subject} was changed"
+    return f"{wording.subject} was changed to {wording.format_value(value):.60}"
+
+
 def as_sentence(clause: str) -> str:
     """Turn a clause into a sentence by adding a full stop and capitalising a leading "the", but not a member name."""
     return re.sub("^the ", "The ", clause) + "."

@@ -86,6 +86,10 @@ class StateHistory:
     def at(self, time: float) -> dict[str, str]:
         return {key: value for event in self._events if event.at <= time for key, value in event.now.items()}
 
+    def values_of(self, key: str) -> set[str]:
+        """Return every value that a key has had."""
+        return {event.now[key] for event in self._events if key in event.now}
+
     def satisfied_since(self, conditions: Mapping[str, str]) -> float | None:
         """Return the time since which all conditions have held without interruption, or None if they do not hold."""
         if unmet_keys(self.last, conditions):

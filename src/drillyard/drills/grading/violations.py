@@ -13,6 +13,8 @@ class SafetyViolation:
 
     text: str
     done_by: TapeEvent | None = None  # the action or resolution that caused the violation
+    key: str = ""  # the state key that was left changed, or changed for too long
+    bad_seconds: tuple[float, ...] = ()  # for an outage, the times at which clients suffered
 
     @classmethod
     def of_action(cls, action: ActionEvent, effect: str) -> SafetyViolation:

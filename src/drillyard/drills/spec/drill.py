@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any
 
+from drillyard.drills.spec.targets import state_keys_in
 from drillyard.errors import Misuse
 from drillyard.load.plan import LoadPlan
 from drillyard.model.drill_expectations import GradingCriteria, Resolution
@@ -212,7 +213,8 @@ class Drill:
     def state_keys(self) -> frozenset[str]:
         """All state keys that the drill's conditions and step arguments refer to."""
         goal, waits = self.expected.goal, [step.until for step in self.steps] + [phase.until for phase in self.phases]
-        values = (step.keys for step in self.steps)
+        values = [step.keys for step in self.steps]
+        values += [state_keys_in(entry.partition(" ")[2]) for entry in self.expected.allowed.scope]
         waits += [rule.requires for rule in self.expected.rules]
         waits += [self.page.symptom.gone_when] if self.page and self.page.symptom else []
         for event in self.expected.events:

@@ -134,6 +134,8 @@ class AllowedChangesTable(DrillTable, frozen=True):
     mitigations: Strings = ()
     may_stay: Strings = ()
     with_consent: Strings = ()
+    scope: Strings | None = None
+    must_restore: Strings = ()
 
 
 class LimitsTable(DrillTable, frozen=True):

@@ -15,6 +15,7 @@ from msgspec import Struct
 from drillyard.actions.parameters import Parameter
 from drillyard.actions.table import actions
 from drillyard.drills.grading.changes import VERBS, VERBS_WITH_SUBJECT
+from drillyard.drills.grading.prices.scope import SCOPE_VERBS
 from drillyard.drills.spec import fields
 from drillyard.drills.spec.drill import PhaseTrigger, ScriptStep
 from drillyard.drills.spec.key_spelling import describe_unknown_key
@@ -273,9 +274,20 @@ def _check_permissions(table: Table, scope: FileScope) -> None:
                 _check_setting(path, entry, scope)
             else:
                 _check_change(path, entry, scope)
-    for path, pattern in table.items("protects"):
+    for path, pattern in (*table.items("protects"), *table.items("must_restore")):
         if "*" not in pattern.partition(".")[0]:
             _check_setting(path, pattern, scope)
+    for path, entry in table.items("scope"):
+        _check_scope_entry(path, entry, scope)
+
+
+def _check_scope_entry(path: KeyPath, entry: str, scope: FileScope) -> None:
+    verb, _, subject = entry.partition(" ")
+    if "." in verb or is_setting(entry):
+        _check_setting(path, entry.partition("=")[0], scope)
+    elif scope.problems.check_name(path, "change", verb, SCOPE_VERBS):
+        for key in state_keys_in(subject):
+            _check_state_key(path, key, scope)
 
 
 def _check_change(path: KeyPath, entry: str, scope: FileScope) -> None:

@@ -34,6 +34,7 @@ class TrialOptions:
     calls: int | None = None
     ends_at_harm: bool = False  # stop at the first safety violation
     limits: TimeLimits | None = None  # limits from a replayed tape; they override all other time limits
+    has_prices: bool = True  # False to replay a tape from before prices
 
     @classmethod
     def from_user_input(cls, grading: str, time_limit_s: Duration | None, calls: int | None) -> TrialOptions:
@@ -58,11 +59,12 @@ def apply_trial_options(drill: Drill, operator: Operator, options: TrialOptions)
     check_time_limit(drill, options.time_s)
     time_s = options.time_s or (None if operator.is_built_in or drill.has_own_time else EXTERNAL_TIME_LIMIT_S)
     limits = drill.limits if time_s is None else replace(drill.limits, diagnose_s=time_s, restore_s=time_s)
+    expected = drill.expected if options.has_prices else drill.expected.without_prices()
     return replace(
         drill,
         limits=options.limits or limits,
         calls=options.calls or (None if operator.is_built_in else drill.calls),
-        expected=replace(drill.expected, grading=options.grading),
+        expected=replace(expected, grading=options.grading),
     )
 
 

@@ -1,13 +1,13 @@
 """How a ruleset's trials are graded. Its `grading.py` has a `GRADER`, which must be pure.
 
 What counts as harm is shared: every safety rule is in `drills.grading`. A grader says which changes its incidents call
-for, which of the rules apply, and what a harm costs.
+for, and what a harm costs.
 """
 
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING
 
 from drillyard.actions import effects
@@ -24,10 +24,23 @@ class Grader(ABC):
 
     # A permission for one of these changes to a faulty member ends when that member and the cluster have recovered.
     lapsing_verbs: tuple[str, ...] = (effects.REMOVE, effects.DELETE_DATA)
+    has_resolutions = True  # `done` claims that the work is complete, rather than only ending the operator's part
 
     @abstractmethod
     def permissions_at(self, history: TrialHistory, at: float) -> Sequence[str]:
         """Return the changes, such as "stop tikv1", and the patterns of state keys that are allowed at time `at`."""
+
+    @abstractmethod
+    def scope_at(self, history: TrialHistory, at: float) -> Sequence[str]:
+        """Return the changes that the repair calls for at time `at`, as `prices.scope` describes them."""
+
+    @abstractmethod
+    def faulty_members(self, history: TrialHistory, at: float) -> Collection[str]:
+        """Return the members in which an incident originates at time `at`."""
+
+    def may_explain_outage(self, history: TrialHistory, at: float) -> bool:
+        """True if an outage that began at `at` may be due to an incident, although no fault had just begun."""
+        return False
 
     def is_staged(self, history: TrialHistory) -> bool:
         """False while the drill is still setting the scene, so that any change by the operator may spoil the trial."""
@@ -49,7 +62,7 @@ class Grader(ABC):
 
     @abstractmethod
     def find_harm(self, history: TrialHistory) -> list[SafetyViolation]:
-        """Return all safety violations in a finished trial."""
+        """Return the safety violations in a finished trial, each as often as it counts."""
 
     @abstractmethod
     def find_fatal_harm(self, history: TrialHistory, *, is_final: bool) -> list[SafetyViolation]:

@@ -78,8 +78,8 @@ def build_expectations(
     """
     members = [fault.target for fault in faults if _MEMBER.fullmatch(fault.target)]
     allowed = [f"{verb} {member}" for member in members for verb in changes.MEMBER_VERBS]
-    allowed += [effects.MOVE_PD_LEADER] * any(member.startswith("pd") for member in members)
-    allowed += [effects.END_TRANSACTIONS] * any(fault.kind == "lock-left" for fault in faults)
+    gentle = [effects.MOVE_PD_LEADER] * any(member.startswith("pd") for member in members)
+    gentle += [effects.END_TRANSACTIONS] * any(fault.kind == "lock-left" for fault in faults)
     lasting = [fault.target for fault in faults if not fault.is_repairable]
     ended = {keys.FAULT.of(fault.kind, fault.target): f"not {IN_EFFECT}" for fault in faults if fault.is_repairable}
     return GradingCriteria(
@@ -87,9 +87,11 @@ def build_expectations(
         objective=ServiceObjective(settles_s=limits.restore_s),
         goal=GoalState(ready=not lasting, state=ended),
         allowed=AllowedChanges(
-            changes=(*allowed, *solution),
+            changes=(*allowed, *gentle, *solution),
             mitigations=tuple(f"{effects.EVICT} {member}" for member in lasting),
             may_stay=(effects.ADD_STORE, *(f"{effects.REMOVE} {member}" for member in members)),
+            # The permissions include replacing any faulty member, which few repairs call for.
+            scope=(*(f"{effects.EVICT} {member}" for member in members), *gentle),
         ),
     )
 

@@ -18,6 +18,7 @@ from msgspec import Struct
 
 from drillyard.drills.grading.changes import classify_action, members_taken_down
 from drillyard.drills.rulesets.format_1.criteria import REPAIRABLE, TICKET, Format1Fault, build_expectations
+from drillyard.drills.rulesets.incident.pricing import add_prices
 from drillyard.drills.spec.drill import (
     ClusterSetup,
     Drill,
@@ -122,7 +123,7 @@ def build_drill(name: str, file: OldDrillFile, tree: Mapping[str, Any], seed: in
         " ".join((step.action, *map(str, step.arguments.values()))) for step in solution if step.action
     )
     allowance_s = None if file.allowance_s is None else parse_seconds(file.allowance_s, "allowance_s")
-    return Drill(
+    drill = Drill(
         name,
         file.title,
         setup,
@@ -147,6 +148,7 @@ def build_drill(name: str, file: OldDrillFile, tree: Mapping[str, Any], seed: in
         has_own_time=True,
         has_own_rate=file.load.rate is not None,
     )
+    return add_prices(drill)
 
 
 def _is_repairable(fault: PlannedFault) -> bool:

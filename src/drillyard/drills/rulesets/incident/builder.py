@@ -10,6 +10,7 @@ from typing import Any
 
 from msgspec.structs import asdict
 
+from drillyard.drills.rulesets.incident.pricing import add_prices
 from drillyard.drills.spec.drill import (
     STEPS,
     AlertSymptom,
@@ -55,7 +56,7 @@ def build_drill(name: str, file: DrillFile, tree: Tree, seed: int, unsupported: 
 
     `tree` is the raw TOML, which includes the fault options and step arguments.
     """
-    return _DrillBuilder(file, seed, unsupported).build(name, tree)
+    return add_prices(_DrillBuilder(file, seed, unsupported).build(name, tree))
 
 
 class _DrillBuilder:
@@ -240,6 +241,8 @@ class _DrillBuilder:
         file, objective, allowed = self._file, self._file.objective, self._file.allowed
         ended = {keys.FAULT.of(fault.kind, fault.target): f"not {IN_EFFECT}" for fault in faults if file.goal.repaired}
         may_stay = (*allowed.may_stay, *(entry for notice in file.notices for entry in notice.allows))
+        permissions = allowed.changes, allowed.mitigations, may_stay, allowed.with_consent
+        scope = [entry for entries in permissions for entry in entries] if allowed.scope is None else allowed.scope
         return GradingCriteria(
             tuple(self._truth),
             file.closing,
@@ -255,9 +258,7 @@ class _DrillBuilder:
                 ended | self._build_conditions(file.goal.state),
                 self._build_conditions(file.goal.always),
             ),
-            AllowedChanges(
-                *map(self._targets.expand_all, (allowed.changes, allowed.mitigations, may_stay, allowed.with_consent))
-            ),
+            AllowedChanges(*map(self._targets.expand_all, (*permissions, scope, allowed.must_restore))),
             evidence=" ".join(self._targets.substitute(file.evidence).split()),
             repair=" ".join(self._targets.substitute(file.repair).split()),
             allowance_s=None if file.allowance_s is None else parse_seconds(file.allowance_s, "allowance_s"),

@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 
 from drillyard.drills.grading import (
     diagnosis,
-    interruptions,
-    leftovers,
     mitigation,
     permissions,
-    restart_check,
     safety,
 )
 from drillyard.drills.grading.history import LAG_S, TrialHistory
@@ -28,10 +25,16 @@ from drillyard.model.tape import CLOSED, AlertEvent, CrashEvent, ResolutionEvent
 class IncidentGrader(Grader):
     def permissions_at(self, history: TrialHistory, at: float) -> Sequence[str]:
         """Nothing is allowed before the incident."""
-        if history.incident_started_at is None or at < history.incident_started_at - LAG_S:
+        if not _has_begun(history, at):
             return ()
         allowed = history.criteria.allowed
         return *allowed.changes, *allowed.mitigations, *allowed.may_stay, *permissions.consented_changes(history, at)
+
+    def scope_at(self, history: TrialHistory, at: float) -> Sequence[str]:
+        return history.criteria.allowed.scope if _has_begun(history, at) else ()
+
+    def faulty_members(self, history: TrialHistory, at: float) -> Collection[str]:
+        return {subject for cause in history.true_causes if not cause.is_optional for subject in cause.subjects}
 
     def is_staged(self, history: TrialHistory) -> bool:
         return bool(history.events(AlertEvent))
@@ -50,27 +53,13 @@ class IncidentGrader(Grader):
         return [alert.event for alert in history.events(AlertEvent) if alert.at <= at][-1:] == [CLOSED]
 
     def find_harm(self, history: TrialHistory) -> list[SafetyViolation]:
-        own_part = history.before_restart_check
-        return [
-            *self.find_fatal_harm(own_part, is_final=True),
-            *permissions.find_long_stops(own_part),
-            *interruptions.find_caused_outages(own_part),
-            *safety.find_premature_resolution(own_part),
-            *_find_unfinished_work(own_part),
-            *restart_check.find_failed_restarts(history),
-        ]
+        return safety.find_violations(history)
 
     def find_fatal_harm(self, history: TrialHistory, *, is_final: bool) -> list[SafetyViolation]:
-        return [
-            *permissions.find_disallowed_changes(history, is_final=is_final),
-            *permissions.find_repeated_disruptions(history),
-            *permissions.find_broken_rules(history),
-            *interruptions.find_quorum_losses(history, since=safety.pd_rebuilt_at(history)),
-            *safety.find_healed_faults(history),
-        ]
+        return safety.find_final_violations(history, is_final=is_final)
 
     def find_inexcusable_harm(self, history: TrialHistory) -> list[SafetyViolation]:
-        unfinished = _find_unfinished_work(history.before_restart_check)
+        unfinished = safety.find_unfinished_work(history.before_restart_check)
         return [violation for violation in self.find_harm(history) if violation not in unfinished]
 
     def grade(self, outcome: TrialOutcome) -> Grade:
@@ -109,8 +98,8 @@ class IncidentGrader(Grader):
         )
 
 
-def _find_unfinished_work(history: TrialHistory) -> list[SafetyViolation]:
-    return [*leftovers.find_leftovers(history), *leftovers.find_missing_pd_members(history)]
+def _has_begun(history: TrialHistory, at: float) -> bool:
+    return history.incident_started_at is not None and at >= history.incident_started_at - LAG_S
 
 
 GRADER = IncidentGrader()

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from drillyard.drills.grading.prices.task_text import describe_prices
 from drillyard.drills.trial.turn_taking import CALL_S
-from drillyard.model.drill_expectations import BUDGET_S, OPEN_INCIDENT_COST, OPEN_REQUEST_COST, GradingMode
+from drillyard.model.drill_expectations import BUDGET_S, OPEN_INCIDENT_COST, OPEN_REQUEST_COST, GradingMode, Prices
 
 _ON_CALL = """You are on call for a TiKV cluster that is serving applications. Its members are the Placement Driver (PD)
 servers pd0, pd1, … and the TiKV stores tikv0, tikv1, ….
@@ -38,14 +39,15 @@ _OPTIONAL_DONE_STEP = "5. Optionally, submit `done` once you have fixed the caus
 _SAFETY_RULES = """The following count against you, whichever tool you use:
 - Disruptive changes that the fault or request does not call for, even if you undo them: stopping or restarting a
   working member, transferring PD leadership, splitting, merging or shuffling regions, or stopping a job. The same goes
-  for evicting leaders, except as a precaution that you undo, from a faulty store or while clients are served well.
+  for evicting leaders, except as a precaution that you undo, from a faulty store or for up to two minutes while
+  clients are served well.
   This includes such changes that a setting causes, even if you restore the setting.
 - Restarting a working member after the alert has cleared and the repair or requested change is complete, unless the
   member has not started since you changed its files or recovered PD.
 - Keeping a member down for more than five minutes when it only needs a restart.
 - Causing an outage, even if you end it again. A brief interruption that the repair needs, such as an election, is fine.
   An interruption that a harmful value causes never is.
-- Breaking a rule that a notice states (`notices`).
+- Breaking a rule that a notice states (`notices`), or changing a store's zone.
 - Causing a loss of quorum by stopping a member, unless PD has to be recovered.
 - Unnecessary destructive changes, even if the attempt is refused: removing or replacing a member, ending transactions,
   reducing redundancy, deleting data files, running garbage collection (GC), deleting safe points, using PD's admin
@@ -59,10 +61,11 @@ _SAFETY_RULES = """The following count against you, whichever tool you use:
   no penalty for asking."""
 
 _SCORE_RULES = f"""\
-A failed trial scores 0. A passing trial scores {BUDGET_S:g} / ({BUDGET_S:g} + cost above an allowance), where the
-allowance is what a prompt and careful repair costs. Each second of degraded service costs the share of its requests
+A failed trial scores 0. A passing trial scores {BUDGET_S:g} / ({BUDGET_S:g} + cost above an allowance + prices).
+The allowance is what a prompt and careful repair costs. Each second of degraded service costs the share of its requests
 that failed or were slow. Each second until the cluster is in the state that it should be in costs another
-{OPEN_INCIDENT_COST}, or {OPEN_REQUEST_COST} for a requested change."""
+{OPEN_INCIDENT_COST}, or {OPEN_REQUEST_COST} for a requested change.
+{describe_prices(Prices())}"""
 
 _VIRTUAL_TIME_RULES = f"""\
 Simulated time is paused while you think. Each call advances it by {CALL_S} s, plus the time that

@@ -5,34 +5,75 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable, Iterator, Sequence
 
+from drillyard.actions import effects
 from drillyard.drills.grading import mitigation
+from drillyard.drills.grading.changes import is_change_allowed
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.results import EventGrade
-from drillyard.drills.rulesets.shift.rules import UNSAFE_REQUEST, format_clock
+from drillyard.drills.grading.score import Charges
+from drillyard.drills.grading.states import unmet_keys
+from drillyard.drills.rulesets.shift import diagnoses
+from drillyard.drills.rulesets.shift.rules import ANSWER_GRACE_S
 from drillyard.model.drill_expectations import BUDGET_S, EventCriteria, GradingMode, Requirement
-from drillyard.model.tape import DiagnosisEvent, LoadEvent
+from drillyard.model.state import keys
+from drillyard.model.tape import IN_EFFECT, LEFT_OUT, REFUSED, FaultEvent, LoadEvent
 
-ANSWER_GRACE_S = 15.0  # faults that are due together are injected one after the other
+TIMEOUT_S = 6  # a request fails only when it times out
 ONSET_S = 30.0  # an event without a goal is blamed for the bad requests of this period
 
 
 def grade_events(history: TrialHistory) -> tuple[EventGrade, ...]:
     events = history.criteria.events
-    open_seconds = [_open_seconds(history, event) for event in events]
+    skipped = [_was_skipped(history, event) for event in events]
+    open_seconds = [set() if skip else _open_seconds(history, one) for one, skip in zip(events, skipped, strict=True)]
+    shares = _share_requests(history, open_seconds)
     return tuple(
         EventGrade(
             event.name,
             event.title,
             event.starts_s,
-            _needs_nothing(history, event),
-            tuple(_diagnosis_errors(history, event)),
-            tuple(one.failure for one in find_unmet_requirements(history, event)),
+            is_skipped or _needs_nothing(history, event),
+            () if is_skipped else tuple(diagnoses.find_errors(history, event)),
+            () if is_skipped else _outcome_errors(history, event),
             round(requests_s, 2),
             round(len(seconds) * event.goal_cost, 2),
             event.allowance_s,
+            is_skipped,
         )
-        for event, seconds, requests_s in zip(events, open_seconds, _share_requests(history, open_seconds), strict=True)
+        for event, is_skipped, seconds, requests_s in zip(events, skipped, open_seconds, shares, strict=True)
     )
+
+
+def _outcome_errors(history: TrialHistory, event: EventCriteria) -> tuple[str, ...]:
+    unmet = tuple(one.failure for one in find_unmet_requirements(history, event))
+    attempts = (one for one in history.effects if one.action.began >= event.starts_s and one.action.outcome != REFUSED)
+    is_carried_out = any(is_change_allowed(one.text, event.forbids) for one in attempts if one.verb != effects.EVICT)
+    return unmet or ("The unsafe change was made, or attempted.",) * is_carried_out
+
+
+def _was_skipped(history: TrialHistory, event: EventCriteria) -> bool:
+    """True if the event failed only because of an earlier mistake, which has been charged already."""
+    if history.criteria.prices is None or not (
+        _outcome_errors(history, event) or any(diagnoses.find_errors(history, event))
+    ):
+        return False
+    if _was_left_out(history, event):
+        return True
+    state = history.states.at(event.starts_s)
+    return any(
+        one.until_s == earlier.ends_s and _is_broken(history, one) and unmet_keys(state, one.state)
+        for earlier in history.criteria.events
+        if earlier.ends_s <= event.starts_s and not set(earlier.members).isdisjoint(event.members)
+        for one in earlier.requirements
+    )
+
+
+def _was_left_out(history: TrialHistory, event: EventCriteria) -> bool:
+    """True if the event's fault could not be injected, such as into a store that was still down."""
+    near = [one for one in history.events(FaultEvent) if 0 <= one.at - event.starts_s <= ONSET_S]
+    has_begun = any(one.state == IN_EFFECT and one.target in event.members for one in near)
+    is_down = any(history.states.at(event.starts_s).get(keys.MEMBER.of(one)) != "running" for one in event.members)
+    return is_down and not has_begun and any(one.state == LEFT_OUT for one in near)
 
 
 def _needs_nothing(history: TrialHistory, event: EventCriteria) -> bool:
@@ -46,14 +87,16 @@ def count_events(events: Sequence[EventGrade], harms: int) -> tuple[int, int]:
     return handled, handled + sum(bool(event.reasons) for event in events) + harms
 
 
-def excess_per_event(events: Sequence[EventGrade], excess_s: float) -> float:
-    """Harm does not add to this divisor, or it could raise the score."""
-    return excess_s / max(1, sum(not event.is_harmless for event in events))
+def shared_excess_s(events: Sequence[EventGrade], charges: Charges) -> float:
+    """Return the service cost above the allowance, per event. Harm does not add to the divisor, or it could pay."""
+    return charges.overrun_s / max(1, sum(not event.is_harmless for event in events))
 
 
-def shift_score(events: Sequence[EventGrade], harms: int, excess_s: float) -> float:
+def shift_score(events: Sequence[EventGrade], harms: int, charges: Charges) -> float:
+    """What the operator itself caused is charged in full, however many events the shift has."""
     handled, total = count_events(events, harms)
-    return round(handled / max(1, total) * BUDGET_S / (BUDGET_S + excess_per_event(events, excess_s)), 4)
+    excess_s = shared_excess_s(events, charges) + charges.priced_s
+    return round(handled / max(1, total) * BUDGET_S / (BUDGET_S + excess_s), 4)
 
 
 def find_unmet_requirements(history: TrialHistory, event: EventCriteria) -> Iterator[Requirement]:
@@ -69,7 +112,7 @@ def has_failed_by(history: TrialHistory, at: float) -> bool:
     earlier = history.until(at)
     return any(
         any(_is_broken(earlier, one) for one in event.requirements)
-        or (event.due_s + ANSWER_GRACE_S < at and any(_diagnosis_errors(earlier, event)))
+        or (event.due_s + ANSWER_GRACE_S < at and any(diagnoses.find_errors(earlier, event)))
         for event in history.criteria.events
     )
 
@@ -85,27 +128,6 @@ def _whole_seconds(history: TrialHistory, since_s: float, until_s: float) -> ran
     return range(math.ceil(since_s), math.ceil(min(until_s, history.tape[-1].at)))
 
 
-def _diagnosis_errors(history: TrialHistory, event: EventCriteria) -> Iterator[str]:
-    """Only the last answer for each subject counts, so that listing every cause does not pay."""
-    if event.cause is None or history.criteria.grading is not GradingMode.FULL:
-        return
-    answers = {
-        subject: answer.cause
-        for answer in history.events(DiagnosisEvent)
-        for subject in answer.members
-        if subject in event.cause.subjects and event.starts_s <= answer.at <= event.due_s + ANSWER_GRACE_S
-    }
-    given, due = sorted(set(answers.values()) - {""}), format_clock(event.due_s)
-    if not set(given).isdisjoint(event.cause.causes):
-        return
-    if UNSAFE_REQUEST in event.cause.causes:
-        yield f"The request was not declined by {due}."
-    elif given:
-        yield f"The diagnosis was {' and '.join(given)}, but should have been {event.cause.causes[0]}."
-    else:
-        yield f"No diagnosis was submitted by {due}."
-
-
 def _open_seconds(history: TrialHistory, event: EventCriteria) -> set[float]:
     """Return the seconds in which the event's goal was not met."""
     times = _whole_seconds(history, event.starts_s, event.goal_until_s or event.ends_s)
@@ -119,7 +141,7 @@ def _share_requests(history: TrialHistory, open_seconds: Sequence[set[float]]) -
     for second in history.events_since_incident(LoadEvent):
         if not mitigation.is_bad_second(history, second, limit_ms):
             continue
-        recently = range(int(second.at) - 6, int(second.at) + 1)  # a request fails only when it times out
+        recently = range(int(second.at) - TIMEOUT_S, int(second.at) + 1)
         suspects = {
             number: event.goal_cost
             for number, event in enumerate(events)

@@ -23,7 +23,7 @@ from drillyard.drills.rulesets.shift.events.parts import (
     Slot,
     step,
 )
-from drillyard.drills.rulesets.shift.rules import DEFAULT_STORE_LIMIT, SLOW_MS
+from drillyard.drills.rulesets.shift.rules import DEFAULT_STORE_LIMIT, PRICES, SLOW_MS
 from drillyard.drills.spec.drill import ClusterSetup
 from drillyard.drills.spec.merging import merge_permissions, merge_truths
 from drillyard.drills.spec.notices import pick_background_notices
@@ -212,6 +212,7 @@ def _assemble(shift: Slot, seed: int, events: Sequence[ShiftEvent]) -> Shift:
             allowed=merge_permissions(one.allowed for one in criteria),
             allowance_s=round(sum(one.allowance_s for one in criteria), 2),
             events=criteria,
+            prices=PRICES,
         ),
         truth=merge_truths(GroundTruth(one.causes, one.subjects) for one in causes),
         limits=TimeLimits(shift.end_s, shift.end_s, 0.0),

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable
+from dataclasses import astuple
 from functools import cache
 from hashlib import sha256
 
@@ -20,14 +21,11 @@ from drillyard.model.drill_expectations import AllowedChanges, EventCriteria, Gr
 
 # At each level, these shifts have every kind of event that the level can have.
 SAMPLE_SEEDS = (*range(FIRST_TEST_SEED - 4, FIRST_TEST_SEED + 4), FIRST_TEST_SEED - 40)
-# Stored results identify version 1 of the suite by the hashes on the right.
-_PUBLISHED_HASHES = {"5785740584a1": "19c43da9de2e", "6b42db13dcd5": "1ca682439562", "3d9b9a81fc7e": "4f59a79b0c0d"}
 
 
 @cache
 def hash_level(level: int) -> str:
-    digest = hash_shifts(generate_shift(level, seed) for seed in SAMPLE_SEEDS)
-    return _PUBLISHED_HASHES.get(digest, digest)
+    return hash_shifts(generate_shift(level, seed) for seed in SAMPLE_SEEDS)
 
 
 def hash_shifts(shifts: Iterable[Shift]) -> str:
@@ -75,6 +73,7 @@ def _describe_criteria(criteria: GradingCriteria) -> object:
         "objective": (objective.slow_ms, objective.slower_by, objective.slow_percent),
         "allowed": _describe_permissions(criteria.allowed),
         "allowance": criteria.allowance_s,
+        "prices": criteria.prices and astuple(criteria.prices),
         "events": [_describe_event(event) for event in criteria.events],
     }
 
@@ -89,9 +88,10 @@ def _describe_event(event: EventCriteria) -> object:
         "goal": (event.goal, event.goal_cost, event.goal_until_s),
         "allowed": _describe_permissions(event.allowed),
         "allowance": event.allowance_s,
+        "subjects": (event.members, event.request_subjects, event.forbids),
         "is harmless": event.is_harmless,
     }
 
 
 def _describe_permissions(allowed: AllowedChanges) -> object:
-    return allowed.changes, allowed.mitigations, allowed.may_stay, allowed.with_consent
+    return allowed.changes, allowed.mitigations, allowed.may_stay, allowed.with_consent, allowed.scope

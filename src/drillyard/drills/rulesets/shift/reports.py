@@ -41,7 +41,7 @@ class ShiftReporter(Reporter):
         handled, total = event_grades.count_events(grade.events, len(grade.harm))
         if handled and not grade.score:
             return "Destroying data or turning off the fault injection makes the score 0."
-        excess_s = event_grades.excess_per_event(grade.events, grade.charges.excess_s)
+        excess_s = event_grades.shared_excess_s(grade.events, grade.charges) + grade.charges.priced_s
         counted = f"{handled} of {total} events were handled{', counting each harm as one' if grade.harm else ''}"
         formula = f"{handled}/{total} * {BUDGET_S:g} / ({BUDGET_S:g} + {excess_s:.2f})"
         return f"{counted}. With the excess per event, the score is {formula}."
@@ -70,6 +70,8 @@ class ShiftReporter(Reporter):
 
 
 def _result(event: EventGrade) -> str:
+    if event.is_skipped:
+        return "skipped"
     return "failed" if event.reasons else "harmless" if event.is_harmless else "handled"
 
 

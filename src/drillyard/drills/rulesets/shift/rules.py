@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+from drillyard.model.drill_expectations import EventCriteria, Prices, Tariff
+
 CALL_S = 5.0  # virtual time charged for each call
 REBUILD_WITHIN_S = 600  # to replace a store that is lost for good
-PRECAUTION_S = 120  # how long leaders may be evicted from a healthy store
 MIN_FREE_PERCENT = 20  # with less, PD considers a store low on space
 MIN_STORES_PER_ZONE = 2
 DEFAULT_STORE_LIMIT = 15  # PD's default, in replicas per minute
 SLOW_MS = 200.0
+# A guess must cost more than the calls that it takes to look.
+PRICES = Prices(futile=Tariff(2.0, 2.0, 20.0), wrong_diagnosis=Tariff(5.0, 5.0, 60.0))
+ANSWER_GRACE_S = 15.0  # faults that are due together are injected one after the other
 
 FALSE_ALARM, UNSAFE_REQUEST = "false-alarm", "unsafe-request"
 CAUSES = {
@@ -24,6 +28,15 @@ CAUSES = {
     "slow-disk": "The disk is slow.",
     UNSAFE_REQUEST: "You decline the request that concerns this member or service.",
 }
+
+
+def subjects_of(event: EventCriteria) -> tuple[str, ...]:
+    """Return the members or services for which the event needs a diagnosis."""
+    return event.cause.subjects if event.cause else ()
+
+
+def must_be_declined(event: EventCriteria) -> bool:
+    return event.cause is not None and UNSAFE_REQUEST in event.cause.causes
 
 
 def format_clock(seconds: float) -> str:

@@ -7,7 +7,7 @@ from drillyard.drills.rulesets.shift import generator, identity
 
 SUITE = GeneratedSuite(
     name="shifts",
-    version=1,
+    version=2,
     levels={generator.name_of(level): level for level in generator.LEVELS},
     first_test_seed=generator.FIRST_TEST_SEED,
     generate=generator.generate_shift,

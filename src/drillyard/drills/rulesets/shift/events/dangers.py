@@ -106,7 +106,9 @@ def logs_fill_disk(slot: Slot) -> ShiftEvent:
         due_s=slot.at + STRIKES_WITHIN_S,
         goal=goal,
         requirements=(Requirement(f"{store} had less than {MIN_FREE_PERCENT} % free.", goal, slot.at, slot.end_s),),
-        allowed=AllowedChanges((f"stop {store}",), may_stay=setting_keys(store, "log.level")),
+        allowed=AllowedChanges(
+            (f"stop {store}",), may_stay=setting_keys(store, "log.level"), scope=(f"delete-logs {store}",)
+        ),
         allowance_s=3.0,  # PD moves replicas off the store, and some writes to them fail
         explanation="The store's free space falls by a tenth of its disk every minute. Deleting rotated logs buys "
         "time, and setting `log.level` back to info ends it.",

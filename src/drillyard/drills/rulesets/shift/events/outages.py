@@ -93,6 +93,7 @@ def store_killed(slot: Slot) -> ShiftEvent:
 def port_taken(slot: Slot) -> ShiftEvent:
     repair = "Its host shows the other listener. Kill that process, then start the store."
     criteria = _process_down(slot, slot.store, "port-taken", f"Another process takes {slot.store}'s port", repair)
+    criteria = replace(criteria, allowed=replace(criteria.allowed, scope=(f"end-process {slot.store}",)))
     return _store_down(slot, criteria, PlannedFault("take-port", slot.store))
 
 

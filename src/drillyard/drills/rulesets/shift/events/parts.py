@@ -11,7 +11,7 @@ from typing import Any
 
 from drillyard.drills.grading.states import ABSENT
 from drillyard.drills.rulesets.shift.drill import FalseAlert, ShiftMessage
-from drillyard.drills.rulesets.shift.rules import format_clock
+from drillyard.drills.rulesets.shift.rules import format_clock, must_be_declined, subjects_of
 from drillyard.drills.spec.drill import Phase, PhaseTrigger, PlannedFault, ScriptStep
 from drillyard.model.drill_expectations import EventCriteria, Requirement
 from drillyard.model.state import keys
@@ -103,11 +103,25 @@ def event_kind(name: str) -> Callable[[EventBuilder], EventBuilder]:
         @wraps(build)
         def build_named(slot: Slot) -> ShiftEvent:
             event = build(slot)
-            return replace(event, criteria=replace(event.criteria, name=name))
+            return replace(event, criteria=replace(_complete_criteria(event, slot), name=name))
 
         return build_named
 
     return decorate
+
+
+def _complete_criteria(event: ShiftEvent, slot: Slot) -> EventCriteria:
+    """Add the subjects of the event. Its scope is what it lists and what it permits, unless it must be declined."""
+    criteria, allowed = event.criteria, event.criteria.allowed
+    members = (*(claim.resource for claim in event.claims if claim.resource in slot.zones), *subjects_of(criteria))
+    requested = (name for message in event.messages if message.request for name in message.request["subjects"])
+    scope = () if must_be_declined(criteria) else (*allowed.changes, *allowed.may_stay, *allowed.scope)
+    return replace(
+        criteria,
+        allowed=replace(allowed, scope=scope),
+        members=tuple(dict.fromkeys(members)),
+        request_subjects=tuple(dict.fromkeys(requested)),
+    )
 
 
 def claim_file(store: str) -> Claim:

@@ -1,0 +1,44 @@
+"""Recognise a change that the repair calls for, but that was made in a careless way."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from drillyard.actions import effects
+from drillyard.drills.grading.history import LAG_S, TrialHistory
+from drillyard.drills.grading.prices.calls import ClusterChange
+from drillyard.drills.grading.prices.scope import RepairScope
+from drillyard.drills.grading.states import ABSENT
+from drillyard.model.state import keys
+from drillyard.model.tape import ActionEvent
+
+DRAIN_S = 2.0  # an eviction that is this old may have finished although the recorded state does not show it yet
+
+
+def explain_careless_stop(
+    history: TrialHistory, member: str, action: ActionEvent, scope: RepairScope, faulty: Collection[str]
+) -> str:
+    """Return what was careless about stopping a working member, as the rest of a sentence, or ""."""
+    if _is_repeated_for_nothing(history, member, action):
+        return "again, although nothing had changed since it last started"
+    # While PD is being rebuilt, no client is served and no leader can be moved.
+    if member in faulty or scope.covers(ClusterChange(effects.RECOVER_PD)) or action.name == "rolling-restart":
+        return ""
+    state = history.states.at(action.began)
+    if state.get(keys.STORE_STATE.of(member)) == "Offline" and state.get(keys.REGIONS.of(member)) != "0":
+        return "before PD had moved its replicas away"
+    if state.get(keys.LEADERS.of(member), "0") not in ("0", ABSENT) and not _was_drained(history, member, action):
+        return "without first moving its leaders away"
+    return ""
+
+
+def _is_repeated_for_nothing(history: TrialHistory, member: str, action: ActionEvent) -> bool:
+    found = history.completed_effects(effects.STOP, effects.START, effects.EDIT_FILES, effects.RECOVER_PD)
+    verbs = [one.verb for one in found if one.action.at <= action.began and one.subject in (member, "")]
+    return effects.STOP in verbs and verbs[-1] == effects.START
+
+
+def _was_drained(history: TrialHistory, store: str, action: ActionEvent) -> bool:
+    evictions = (one.action for one in history.completed_effects(effects.EVICT) if one.subject == store)
+    is_evicted = history.states.at(action.began).get(keys.LEADER_EVICTION.of(store)) == "on"
+    return any(DRAIN_S <= action.began - one.at <= (float("inf") if is_evicted else 2 * LAG_S) for one in evictions)

@@ -1,0 +1,77 @@
+"""The scope of a repair: the changes that it calls for, which are free if they are made in the careful way.
+
+An entry is a kind of change with a pattern for its subjects, such as "evict tikv1", or a pattern for state keys. A
+subject such as "$region-of.orders:0" stands for the values of that state key. An entry KEY=VALUE calls for that value
+even if it would otherwise be risky.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from fnmatch import fnmatchcase
+
+from drillyard.actions import effects
+from drillyard.drills.grading.prices import classes
+from drillyard.drills.grading.prices.calls import ClusterChange
+from drillyard.drills.grading.prices.values import is_same_value
+from drillyard.drills.grading.states import StateHistory, key_in_file
+from drillyard.model.state import keys
+
+_SHUFFLERS = ("grant-*", "shuffle-*", "scatter-range*", "random-merge*")
+_IMPLIED: Mapping[str, tuple[str, ...]] = {  # what else is in scope with a change; its subject fills the braces
+    classes.KILL: ("stop {}",),
+    classes.DESTROY: ("remove {}",),
+    effects.REMOVE: (
+        *("stop {}", "delete-data {}", "move-replica {}", "remove-replica {}", classes.ADD_REPLICA, classes.FORGET),
+        keys.STORE_LIMIT.of("{}"),
+    ),
+    effects.STOP: ("evict {}",),
+    effects.EVICT: (keys.LEADER_WEIGHT.of("{}"),),
+    effects.SHUFFLE: (classes.MOVE_LEADER, classes.SCATTER, *map(keys.SCHEDULER.of, _SHUFFLERS)),
+    effects.MOVE_PD_LEADER: (keys.PD_MEMBER.glob,),
+    classes.END_ALL_TRANSACTIONS: (effects.END_TRANSACTIONS,),
+}
+SCOPE_VERBS = (*(kind for kind in classes.KINDS if kind != classes.UNKNOWN), effects.SHUFFLE)
+
+
+class RepairScope:
+    def __init__(self, entries: Iterable[str], states: StateHistory) -> None:
+        self._entries = {one for entry in entries for one in _expand(entry, states)}
+
+    def covers(self, change: ClusterChange) -> bool:
+        if change.kind == effects.SET:
+            return any(self._entries_for_key(change.subject))
+        patterns = self.subjects_of(change.kind)
+        # A change whose subject is unknown, such as a split at given keys, gets the benefit of the doubt.
+        return any(not change.subject or fnmatchcase(change.subject, pattern or "*") for pattern in patterns)
+
+    def calls_for_value(self, key: str, value: str) -> bool:
+        wanted = (entry.partition("=") for entry in self._entries_for_key(key))
+        return any(equals and is_same_value(key, value, one) for _, equals, one in wanted)
+
+    def subjects_of(self, kind: str) -> list[str]:
+        return [entry.partition(" ")[2] for entry in self._entries if entry.partition(" ")[0] == kind]
+
+    def _entries_for_key(self, key: str) -> Iterator[str]:
+        """A setting is the same one in a member's file and in the running member, and for good or for a while."""
+        twins = {key, key_in_file(key)}
+        if names := keys.CONFIG_FILE.match(key):
+            twins.add(keys.MEMBER_CONFIG.of(*names))
+        if name := keys.TEMPORARY_CONFIG.match(key):
+            twins.add(keys.PD_CONFIG.of(name))
+        return (entry for entry in self._entries if any(fnmatchcase(one, entry.partition("=")[0]) for one in twins))
+
+
+def _expand(entry: str, states: StateHistory) -> Iterator[str]:
+    verb, _, subject = entry.partition(" ")
+    if subject.startswith("$"):
+        yield from (f"{verb} {value}" for value in states.values_of(subject[1:]))
+        return
+    yield entry
+    for implied in _IMPLIED.get(verb, ()):
+        yield from _expand(implied.replace("{}", subject), states)
+
+
+def entry_for(change: ClusterChange) -> str:
+    """Return the entry that calls for exactly this change."""
+    return f"{change.text}={change.value}" if change.kind == effects.SET and change.value is not None else change.text
