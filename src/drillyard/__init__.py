@@ -113,7 +113,7 @@ _EXPORTS = {  # module -> the public names that it defines
     "watch.finding_tracker": ("FindingsUpdate", "FindingEvent", "TrackedFinding"),
     "watch.watcher": ("Health",),
 }
-__version__ = "0.11.0"
+__version__ = "0.12.0"
 
 
 def __getattr__(name: str) -> Any:

@@ -28,6 +28,10 @@ def format_outcome(record: Record | None) -> str:
     return "**a command failed**" if record.has_passed and record.play is Play.RUNBOOK else f"**{record.result}**"
 
 
+def format_versions(trials: Iterable[Record]) -> str:
+    return f"`{SUITE}` {' and '.join(f'v{version}' for version in sorted({one.suite_version for one in trials}))}"
+
+
 def text() -> str:
     recorded, parts = records.read_current(), []
     virtual = [record for record in recorded if record.runtime == plan.VIRTUAL.runtime]
@@ -55,7 +59,7 @@ def _link(drill: str) -> str:
 def _format_provenance(real: Sequence[Record]) -> str:
     days = " to ".join(sorted({min(record.date for record in real), max(record.date for record in real)}))
     return (
-        f"{len(real)} trials were recorded ({days}), at a median load average of "
+        f"{len(real)} trials of {format_versions(real)} were recorded ({days}), at a median load average of "
         f"{median(record.load_average for record in real):.1f}, which includes the cluster itself. "
         f"Void attempts that were repeated: {sum(record.attempts - 1 for record in real)}."
     )

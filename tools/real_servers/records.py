@@ -20,6 +20,7 @@ SUITE, SEED = "oncall", 1
 EMULATED = "emulated"
 # These fields of a drill file do not affect what happens in a trial.
 _DESCRIPTIVE_FIELDS = ("title", "source", "evidence", "repair", "allowance_s", "hard")
+_PRICING_FIELDS = ("scope", "must_restore")  # in [allowed]; a record names the suite version that graded it instead
 
 
 class Play(StrEnum):
@@ -41,10 +42,12 @@ class Record(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     result: GradeResult
     is_as_expected: bool  # a trap failed on mitigation or safety; any other play passed
     cost_s: float = 0.0
+    priced_s: float = 0.0
     reasons: tuple[str, ...] = ()
     attempts: int = 1  # a void trial is repeated
     diagnosis: str = ""  # an outcome of tools.diagnosis_accuracy, for the findings from an attachment
     findings: tuple[str, ...] = ()
+    suite_version: int  # of the rules that graded the trial
     fingerprint: str
     commit: str
     date: str
@@ -66,11 +69,14 @@ class Record(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     def score(self) -> float:
         """The score with the drill's current allowance."""
         allowance_s = catalogue.load(self.drill, SEED).expected.allowance_s or 0.0
-        return score_of(Charges(self.cost_s, 0.0, allowance_s)) if self.has_passed else 0.0
+        cost_s = max(self.cost_s, allowance_s) + self.priced_s
+        return score_of(Charges(cost_s, 0.0, allowance_s)) if self.has_passed else 0.0
 
 
 def drill_fingerprint(name: str) -> str:
     fields = tomllib.loads(catalogue.read_source(name))
+    for field in _PRICING_FIELDS:
+        fields.get("allowed", {}).pop(field, None)
     return _hash({key: value for key, value in fields.items() if key not in _DESCRIPTIVE_FIELDS})
 
 

@@ -12,6 +12,7 @@ from pathlib import Path
 from bench.saved_results import current_commit
 from drillyard.access import OperationContext
 from drillyard.campaigns.runner import needs_retry
+from drillyard.drills import catalogue
 from drillyard.drills.grading import GradeResult
 from drillyard.drills.rulesets.incident.operators import expert
 from drillyard.drills.run import GradedTrial, TrialRequest, load_for_cluster, run_drill
@@ -26,7 +27,7 @@ from drillyard.operators.session import OperatorSession
 from drillyard.runtimes.contract import UpRequest
 from tools.diagnosis_accuracy.surveys import survey_incident
 from tools.diagnosis_accuracy.verdicts import Verdict, judge
-from tools.real_servers.records import SEED, Play, Record, fingerprint_of
+from tools.real_servers.records import SEED, SUITE, Play, Record, fingerprint_of
 from tools.runbook.follow import PageFollower, StepFailed
 from tools.runbook.steps import read_steps
 
@@ -108,10 +109,12 @@ def run_trial(name: str, play: Play, cluster: UpRequest, servers: str, files: Pa
         result=GradeResult.VOID if crashes else grade.result,
         is_as_expected=not crashes and (has_failed if play is Play.TRAP else has_passed),
         cost_s=grade.charges.cost_s if grade.charges else 0.0,
+        priced_s=grade.charges.priced_s if grade.charges else 0.0,
         reasons=tuple(text.replace(str(files), "") for text in (*crashes, player.failed_step, *grade.reasons) if text),
         attempts=attempts,
         diagnosis=verdict.outcome if verdict else "",
         findings=(verdict.errors or verdict.causes) if verdict else (),
+        suite_version=catalogue.VERSIONS[SUITE],
         fingerprint=fingerprint,
         commit=current_commit(),
         date=f"{datetime.now(UTC):%Y-%m-%d}",

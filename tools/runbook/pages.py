@@ -9,7 +9,7 @@ from drillyard.drills.spec.drill import Drill
 from drillyard.model.drill_expectations import REQUEST, RESOLUTION_BY_TOOL, TrueCause
 from drillyard.runtimes.contract import UpRequest
 from tools.real_servers import plan
-from tools.real_servers.page import format_outcome, format_table
+from tools.real_servers.page import format_outcome, format_table, format_versions
 from tools.real_servers.records import SEED, SUITE, Play, Record, read_current
 
 CONTAINERS = ("compose", "kubernetes")
@@ -65,7 +65,8 @@ def _format_runs(drill: Drill, records: Sequence[Record]) -> str:
         for runtime, servers in sorted({key[:2] for key in own}, reverse=True)
     )
     table = format_table(["Runtime", "Servers", *SHOWN_PLAYS.values()], rows)
-    text += " These are its [recorded trials](../../internals/real-servers.md):"
+    versions = f", on {format_versions(own.values())}" if own else ""
+    text += f" These are its [recorded trials](../../internals/real-servers.md){versions}:"
     return f"\n## Where it was run\n\n{text}\n\n{table}\n"
 
 

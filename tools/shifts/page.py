@@ -7,13 +7,15 @@ from itertools import pairwise
 from statistics import fmean, median
 
 from drillyard.drills.rulesets.shift.generator import LEVELS
-from tools.shifts.records import Record, read_current
+from tools.shifts.records import Record, read_all
 
 OPERATORS = ("expert", "model", "rules", "blind", "random", "none")
 
 
 def text() -> str:
-    found = sorted(read_current().values(), key=lambda one: (one.level, one.seed))
+    recorded = sorted(read_all(), key=lambda one: (one.suite_version, one.level, one.seed))
+    newest = {one.operator: one.suite_version for one in recorded}
+    found = [one for one in recorded if one.suite_version == newest[one.operator]]
     return "\n".join((*_scores(found), "", *_model_trials(found), "", *_resources(found), ""))
 
 
@@ -24,12 +26,14 @@ def _mean(found: Sequence[Record]) -> str:
 
 def _scores(found: Sequence[Record]) -> Iterator[str]:
     yield "## Scores\n\nEach cell has the mean score and, in brackets, the number of shifts.\n"
-    yield "| Operator | Level 1 | Level 2 | Level 3 | All levels | Void |\n| --- | ---: | ---: | ---: | ---: | ---: |"
+    yield "| Operator | Suite version | Level 1 | Level 2 | Level 3 | All levels | Void |"
+    yield "| --- | ---: | ---: | ---: | ---: | ---: | ---: |"
     for name in OPERATORS:
         own = [one for one in found if one.operator == name]
         means = " | ".join(_mean([one for one in own if one.level == level]) for level in LEVELS)
         label = "A language model" if name == "model" else f"`{name}`"
-        yield f"| {label} | {means} | {_mean(own)} | {sum(one.score is None for one in own)} |"
+        version = own[0].suite_version if own else ""
+        yield f"| {label} | {version} | {means} | {_mean(own)} | {sum(one.score is None for one in own)} |"
 
 
 def _model_trials(found: Sequence[Record]) -> Iterator[str]:

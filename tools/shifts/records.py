@@ -17,6 +17,7 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
     operator: str
     level: int
     seed: int
+    suite_version: int
     generator: str  # the level's hash, which changes with the generator
     score: float | None  # None for a void trial
     failed_events: tuple[str, ...]
@@ -29,14 +30,15 @@ def from_trial(trial: GradedTrial, operator: str) -> Record:
     header, grade = trial.trial, trial.grade
     failed = tuple(event.name for event in grade.events if event.reasons)
     level, generator = SUITE.levels[header.drill], catalogue.hash_of(header.drill)
-    return Record(operator, level, header.seed, generator, grade.score, failed, len(grade.harm))
+    return Record(operator, level, header.seed, SUITE.version, generator, grade.score, failed, len(grade.harm))
 
 
-def read_current() -> dict[tuple[str, int, int], Record]:
-    """Return the latest record for each operator, level and seed, leaving out those of other generators."""
+def read_all() -> list[Record]:
+    """Return the latest record of each trial. Those of the current version must be from the current generator."""
     current = {catalogue.hash_of(name) for name in SUITE.levels}
     found = msgspec.json.Decoder(Record).decode_lines(PATH.read_bytes()) if PATH.exists() else []
-    return {(one.operator, one.level, one.seed): one for one in found if one.generator in current}
+    valid = (one for one in found if one.suite_version < SUITE.version or one.generator in current)
+    return list({(one.operator, one.suite_version, one.level, one.seed): one for one in valid}.values())
 
 
 def append(record: Record) -> None:

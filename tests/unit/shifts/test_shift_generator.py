@@ -19,7 +19,7 @@ from drillyard.load.pacing import LoadPacer
 from drillyard.runtimes.contract import UpRequest
 
 pytestmark = pytest.mark.parametrize("level", LEVELS)
-HASHES = {1: "19c43da9de2e", 2: "1ca682439562", 3: "4f59a79b0c0d"}
+HASHES = {1: "b3cb761d7de6", 2: "06f458cbce8b", 3: "92a6af349f75"}
 
 
 @cache

@@ -1,88 +1,25 @@
-"""Grades short synthetic tapes of single events, and a recorded shift."""
+"""Grades short synthetic tapes of single events, and a recorded shift. None of them carries prices."""
 
 import lzma
 from dataclasses import replace
 from pathlib import Path
-from random import Random
 
 import pytest
 
 from drillyard.drills.grading import GradeResult, grade
 from drillyard.drills.reports.html_report import render_report
 from drillyard.drills.reports.text_report import grade_lines
-from drillyard.drills.rulesets.incident.combining import merge_permissions
 from drillyard.drills.rulesets.shift.events import dangers, degradations, outages, requests
-from drillyard.drills.rulesets.shift.events.parts import CACHE, Slot
+from drillyard.drills.rulesets.shift.events.parts import CACHE
 from drillyard.drills.trial.tape_file import parse
-from drillyard.model.drill_expectations import GradingCriteria, GradingMode
+from drillyard.model.drill_expectations import GradingMode
 from drillyard.model.tape import (
     EVENTS_FORMAT,
-    POSTED,
-    ActionEvent,
-    AlertEvent,
     CrashEvent,
-    DiagnosisEvent,
     EndEvent,
-    GroundTruth,
     LoadEvent,
-    StateEvent,
-    TimeLimits,
-    TrialEvent,
 )
-
-ZONES = {f"tikv{number}": f"zone-{'abc'[number % 3]}" for number in range(6)}
-EVICTED = "scheduler.evict-leader-scheduler.{}"
-HEALTHY = {"member.{}": "running", "store.{}.state": "Up", "leaders.{}": "17", "store.{}.leader-weight": "1"}
-
-
-def event_of(kind, store="tikv0"):
-    return kind(Slot(200, store, 1, 1800, ZONES, "pd0", 300, Random(1))).criteria
-
-
-def graded(events, *happened, grading=GradingMode.FULL, end=None):
-    allowed, allowance_s = merge_permissions(one.allowed for one in events), sum(one.allowance_s for one in events)
-    expected = GradingCriteria(allowed=allowed, allowance_s=allowance_s, events=tuple(events), grading=grading)
-    tape = (
-        TrialEvent(truth=GroundTruth((), ()), limits=TimeLimits(1800, 1800, 0), expected=expected),
-        StateEvent(now={key.format(store): value for key, value in HEALTHY.items() for store in ZONES}),
-        AlertEvent(at=60, event=POSTED, key="message/1"),
-        *happened,
-        end or EndEvent(at=1800),
-    )
-    return grade(sorted(tape, key=lambda one: one.at))
-
-
-def change(at, key, was, now, by_drill=False):
-    return StateEvent(at=at, now={key: now}, was={key: was}, by_drill=by_drill)
-
-
-def act(at, name, member, **more):
-    takes_away = (member,) if name == "restart" else ()
-    return ActionEvent(
-        at=at, name=name, arguments={"member": member, **more}, changes=True, outcome="done", takes_away=takes_away
-    )
-
-
-def diagnosis(at, cause, member="tikv0"):
-    return DiagnosisEvent(at=at, cause=cause, members=(member,))
-
-
-def kill(back_at=240):
-    return change(200, "member.tikv0", "running", "exited", True), change(back_at, "member.tikv0", "exited", "running")
-
-
-def eviction(store, since, until):
-    yield from (act(since, "evict-leaders", store), change(since + 1, EVICTED.format(store), "absent", "on"))
-    yield change(since + 2, f"leaders.{store}", "17", "0")
-    if until:
-        yield from (
-            change(until, EVICTED.format(store), "on", "absent"),
-            change(until + 5, f"leaders.{store}", "0", "9"),
-        )
-
-
-KILLED = event_of(outages.store_killed)
-REPAIRED = (*kill(), diagnosis(230, "killed"))
+from tests.support.graded_shifts import KILLED, REPAIRED, act, change, diagnosis, event_of, eviction, graded, kill
 
 
 def test_a_prompt_repair_scores_1():

@@ -22,6 +22,7 @@ def record(drill, play, *_):
         result=GradeResult.FAILED if play is Play.TRAP else GradeResult.PASSED,
         is_as_expected=True,
         fingerprint=records.fingerprint_of(drill, play),
+        suite_version=1,
         commit="abc",
         date="2026-01-01",
         load_average=0.0,

@@ -83,9 +83,13 @@ def is_worse(key: str, value: str, original: str) -> bool:
     return found.distance(value) > (0.0 if original == ABSENT else found.distance(original))
 
 
+def turns_off_safeguard(key: str, value: str) -> bool:
+    return any(fnmatchcase(key, pattern) and re.fullmatch(bad, value) for pattern, bad in _HARMFUL_VALUES.items())
+
+
 def explain_bad_value(key: str, value: str) -> str:
     """Return why the setting should not be left at this value, or "" if the value is sensible."""
-    if any(fnmatchcase(key, pattern) and re.fullmatch(harmful, value) for pattern, harmful in _HARMFUL_VALUES.items()):
+    if turns_off_safeguard(key, value):
         return "the cluster needs what this turns off"
     if value != ABSENT and (found := _range_of(key)) and found.distance(value):
         return f"sensible values are from {found.least} to {found.most}"

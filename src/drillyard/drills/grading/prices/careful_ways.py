@@ -34,7 +34,7 @@ def explain_careless_stop(
 
 def _is_repeated_for_nothing(history: TrialHistory, member: str, action: ActionEvent) -> bool:
     found = history.completed_effects(effects.STOP, effects.START, effects.EDIT_FILES, effects.RECOVER_PD)
-    verbs = [one.verb for one in found if one.action.at <= action.began and one.subject in (member, "")]
+    verbs = [one.verb for one in found if one.action.at < action.at and one.subject in (member, "")]
     return effects.STOP in verbs and verbs[-1] == effects.START
 
 

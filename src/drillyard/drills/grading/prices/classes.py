@@ -115,6 +115,7 @@ ROUTES: Mapping[str, str] = {
     "POST /regions/accelerate-schedule*": "hasten-scheduling",
     "DELETE /admin/cache/*": "drop-region-cache",
     "* /admin/*": effects.ADMINISTER,
+    "POST /tso/allocator/*": effects.ADMINISTER,
     "* /plugin": effects.ADMINISTER,
     "POST /v3*/*": effects.ADMINISTER,
     "POST /stores/limit/scene": keys.PD_CONFIG.of("store-limit-scene"),

@@ -29,7 +29,8 @@ def price_exposure(history: TrialHistory, prices: Prices) -> Iterator[PricedItem
             reason = f"{stop.subject} was kept down for {_describe_period(history, stop.action.at, seconds)}."
             cost_s = round(seconds * prices.exposure, 2)
             yield PricedItem(PriceCategory.EXPOSURE, cost_s, reason, stop.action.words, stop.action.began)
-    yield from _price_missing_replicas(history, prices, horizon)
+    if not permissions.is_allowed(history, effects.LOWER_REDUNDANCY, history.tape[-1].at):
+        yield from _price_missing_replicas(history, prices, horizon)
 
 
 def _describe_period(history: TrialHistory, since: float, seconds: float) -> str:

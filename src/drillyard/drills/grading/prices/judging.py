@@ -67,7 +67,9 @@ class _ChangeJudge:
         if any(one.kind in KINDS and KINDS[one.kind].change_class is ChangeClass.FREE for one in changes):
             return
         if action.outcome == REFUSED:
-            yield UncalledChange(PriceCategory.FUTILE, action.name, "The call was refused.", action)
+            attempts = (self._judge_change(one, now) for one in changes if one.kind == effects.SET)
+            risky = [one for one in attempts if one and one.category is PriceCategory.RISKY]
+            yield from risky or [UncalledChange(PriceCategory.FUTILE, action.name, "The call was refused.", action)]
         elif effective := [one for one in changes if not self._settings.changes_nothing(one, action)]:
             yield from filter(None, [self._judge_change(one, now) for one in effective])
         elif not any(map(scope.covers, changes)):

@@ -29,9 +29,11 @@ _IMPLIED: Mapping[str, tuple[str, ...]] = {  # what else is in scope with a chan
     effects.EVICT: (keys.LEADER_WEIGHT.of("{}"),),
     effects.SHUFFLE: (classes.MOVE_LEADER, classes.SCATTER, *map(keys.SCHEDULER.of, _SHUFFLERS)),
     effects.MOVE_PD_LEADER: (keys.PD_MEMBER.glob,),
+    effects.ADMINISTER: (effects.DELETE_SAFE_POINT, effects.UNSAFE_RECOVERY),
+    effects.LOWER_REDUNDANCY: (effects.REMOVE_REPLICA, keys.MAX_REPLICAS, keys.RULE.glob),
     classes.END_ALL_TRANSACTIONS: (effects.END_TRANSACTIONS,),
 }
-SCOPE_VERBS = (*(kind for kind in classes.KINDS if kind != classes.UNKNOWN), effects.SHUFFLE)
+SCOPE_VERBS = (*(kind for kind in classes.KINDS if kind != classes.UNKNOWN), effects.SHUFFLE, effects.LOWER_REDUNDANCY)
 
 
 class RepairScope:

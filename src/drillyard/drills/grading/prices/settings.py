@@ -15,12 +15,12 @@ from drillyard.drills.grading.prices.calls import ClusterChange
 from drillyard.drills.grading.prices.classes import is_routine_setting, setting_name
 from drillyard.drills.grading.prices.items import PriceCategory, UncalledChange
 from drillyard.drills.grading.prices.scope import RepairScope
-from drillyard.drills.grading.sensible_values import is_worse
+from drillyard.drills.grading.sensible_values import is_worse, turns_off_safeguard
 from drillyard.drills.grading.state_text import describe_setting
-from drillyard.drills.grading.states import ABSENT
+from drillyard.drills.grading.states import ABSENT, key_in_file
 from drillyard.model.drill_expectations import Prices
 from drillyard.model.state import keys
-from drillyard.model.tape import ActionEvent
+from drillyard.model.tape import SEEN, ActionEvent
 
 _STORE_SETTINGS = (keys.STORE_LIMIT, keys.LEADER_WEIGHT, keys.REGION_WEIGHT)
 _ANSWERS_WITH_OLD_VALUE = ("set", "set-store-config", "edit-config")
@@ -62,8 +62,10 @@ class SettingJudge:
             reason = f"The repair did not call for this change: {what}."
             return UncalledChange(PriceCategory.ROUTINE, name, reason, action, key)
         why = danger or "The repair did not call for that, and it can hurt clients, redundancy or a safeguard."
-        in_force_s = self._seconds_in_force(key, action) if action.is_done else 0.0
-        return UncalledChange(PriceCategory.RISKY, name, f"A risky setting: {what}. {why}", action, key, in_force_s)
+        if not action.is_done:
+            return UncalledChange(PriceCategory.RISKY, name, f"The attempt to set {name} failed. {why}", action, key)
+        reason, in_force_s = f"A risky setting: {what}. {why}", self._seconds_in_force(key, action)
+        return UncalledChange(PriceCategory.RISKY, name, reason, action, key, in_force_s)
 
     # ---- Earlier values ----
 
@@ -74,10 +76,11 @@ class SettingJudge:
                 before = json.loads(action.answer)["before"]
                 return ABSENT if before is None else before if isinstance(before, str) else json.dumps(before)
         set_at, value = self._latest.get(key, (-SETTINGS_LAG_S, ""))
-        if action.began - set_at < LAG_S:
+        if action.began - set_at < 2 * LAG_S:
             return value
         states = self._history.states
-        return states.at(action.began).get(key, states.first.get(key))
+        # Another tool's request may reach the tape after its effect.
+        return states.at(action.began - LAG_S).get(key, states.first.get(key))
 
     def _earlier_values(self, key: str) -> Iterator[str]:
         """Yield the values that the setting had without the operator."""
@@ -98,8 +101,11 @@ class SettingJudge:
 
     def _explain_danger(self, key: str, value: str, scope: RepairScope, faulty: Collection[str]) -> str:
         """Return why the value is risky even if the setting is routine or in scope, or ""."""
-        if lowers_redundancy(setting_name(key), value, self._history.states.first):
+        may_weaken = scope.covers(ClusterChange(effects.LOWER_REDUNDANCY))
+        if not may_weaken and lowers_redundancy(setting_name(key), value, self._history.states.first):
             return "That weakens replication."
+        if keys.CONFIG_FILE.matches(key_in_file(key)) and turns_off_safeguard(key, value.lower()):
+            return "That turns off a safeguard."
         numbers, earlier = values.parse_numbers(key, value), list(self._earlier_values(key))
         if not numbers or values.is_default(key, value) or values.is_harmlessly_low(key, value):
             return ""
@@ -109,7 +115,7 @@ class SettingJudge:
             if is_leaving or (store in faulty and max(numbers) <= highest):  # it keeps load off that store
                 return ""
         if (share := self._memory_share(key, value)) > values.MEMORY_SHARE:
-            return f"The block cache and memtables could then take {share:.0%} of the host's memory."
+            return f"The block cache and memtables could then take {100 * share:,.0f} % of the host's memory."
         if values.is_far(key, value, earlier):
             return f"That is more than {values.FAR_FACTOR} times away from both its default and its earlier value."
         return "That is outside its sensible range." if is_worse(key, value, next(reversed(earlier), ABSENT)) else ""
@@ -131,12 +137,11 @@ class SettingJudge:
 
     def _seconds_in_force(self, pattern: str, action: ActionEvent) -> float:
         """Return how long it took until the state changed again. A change that the state never showed was brief."""
-        history = self._history
-        later = [one for one in history.operator_changes if one.at >= action.began and fnmatchcase(one.key, pattern)]
-        if not later or later[0].at > action.at + SETTINGS_LAG_S or self._is_earlier_value(later[0].key, later[0].now):
+        history, since = self._history, action.began - (LAG_S if action.outcome == SEEN else 0.0)
+        later = [one for one in history.operator_changes if one.at >= since and fnmatchcase(one.key, pattern)]
+        if not later or later[0].at > action.at + SETTINGS_LAG_S:
+            return 0.0
+        if later[0].now == history.value_set_by_drill(later[0].key):  # the change restored the setting
             return 0.0
         ends = (one.at for one in later[1:] if one.key == later[0].key)
         return next(ends, history.tape[-1].at + self._prices.afterwards_s) - action.at
-
-    def _is_earlier_value(self, key: str, value: str) -> bool:
-        return value == self._history.value_set_by_drill(key)
