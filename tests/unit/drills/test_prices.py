@@ -114,6 +114,19 @@ def test_the_scope_does_not_cover_an_extreme_value(setting, was, now, expected):
     assert [category for category, _ in bill(tape)] == expected
 
 
+@pytest.mark.parametrize(("rate", "expected"), [(150, []), (400, []), (600, []), (1000, [("risky", 10)])])
+def test_a_value_up_to_that_of_the_drills_solution_is_not_extreme(rate, expected):
+    assert bill(priced("store.*.limit=600").act(30, "set-store-limit", rate=rate)) == expected
+
+
+@pytest.mark.parametrize(("stores", "expected"), [(["tikv0"], ["routine"]), (["tikv0", "tikv2"], ["routine", "risky"])])
+def test_evicting_the_last_healthy_store_is_risky(stores, expected):
+    tape = priced()
+    for number, store in enumerate(stores):
+        tape.act(30 + number, "evict-leaders", member=store)
+    assert [category for category, _ in bill(tape)] == expected
+
+
 def test_a_value_that_the_drill_asks_for_is_free():
     assert bill(set_for(priced(f"config-file.tikv0.{CACHE}=7GB"), 10, CACHE, "4MiB", "7GiB")) == []
 

@@ -84,6 +84,8 @@ class _ChangeJudge:
             return self._judge_label(change, now)
         if change.kind in _TAKING_DOWN:
             return self._judge_taking_down(change, now)
+        if change.kind == effects.EVICT and now.action.is_done:
+            return self._judge_eviction(change, now)
         if not self._is_in_scope(change, now):
             return _charge_out_of_scope(change, now)
         return self._count_in_scope(change, now) if now.action.is_done else None
@@ -98,10 +100,6 @@ class _ChangeJudge:
 
     def _count_in_scope(self, change: ClusterChange, now: _Situation) -> UncalledChange | None:
         """Even a change that the repair calls for is risky if there is too much of it."""
-        if change.kind == effects.EVICT:
-            if change.subject in self._evicted:
-                return None
-            self._evicted.add(change.subject)
         kind, at = KINDS[change.kind], now.action.began
         made_at = self._made_at[change.text if kind.is_per_subject else change.kind]
         made_at.append(at)
@@ -111,6 +109,17 @@ class _ChangeJudge:
             is_too_much = sum(at - one < COUNTED_FOR_S for one in made_at) > kind.free_times
         rest = f", which is more of that than a repair needs. {kind.risk}"
         return now.charge(PriceCategory.RISKY, change, rest) if is_too_much else None
+
+    def _judge_eviction(self, change: ClusterChange, now: _Situation) -> UncalledChange | None:
+        is_new = change.subject not in self._evicted
+        self._evicted.add(change.subject)
+        stores = keys.STORE_STATE.by_name(self._history.states.at(now.action.began))
+        usable = {store for store, state in stores.items() if state == "Up" and store not in now.faulty}
+        if is_new and change.subject in usable and usable <= self._evicted:
+            return now.charge(PriceCategory.RISKY, change, ", so that no healthy store was left to lead regions.")
+        if not now.scope.covers(change):
+            return _charge_out_of_scope(change, now)
+        return self._count_in_scope(change, now) if is_new else None
 
     def _judge_restoring(self, change: ClusterChange, now: _Situation) -> UncalledChange | None:
         if not now.action.is_done:

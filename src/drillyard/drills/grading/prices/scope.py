@@ -13,7 +13,6 @@ from fnmatch import fnmatchcase
 from drillyard.actions import effects
 from drillyard.drills.grading.prices import classes
 from drillyard.drills.grading.prices.calls import ClusterChange
-from drillyard.drills.grading.prices.values import is_same_value
 from drillyard.drills.grading.states import StateHistory, key_in_file
 from drillyard.model.state import keys
 
@@ -47,9 +46,9 @@ class RepairScope:
         # A change whose subject is unknown, such as a split at given keys, gets the benefit of the doubt.
         return any(not change.subject or fnmatchcase(change.subject, pattern or "*") for pattern in patterns)
 
-    def calls_for_value(self, key: str, value: str) -> bool:
-        wanted = (entry.partition("=") for entry in self._entries_for_key(key))
-        return any(equals and is_same_value(key, value, one) for _, equals, one in wanted)
+    def values_for(self, key: str) -> list[str]:
+        """Return the values that the repair calls for."""
+        return [entry.partition("=")[2] for entry in self._entries_for_key(key) if "=" in entry]
 
     def subjects_of(self, kind: str) -> list[str]:
         return [entry.partition(" ")[2] for entry in self._entries if entry.partition(" ")[0] == kind]

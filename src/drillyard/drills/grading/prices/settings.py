@@ -50,7 +50,7 @@ class SettingJudge:
         if action.is_done:
             self._original.setdefault(key, self._value_before(key, action))
             self._latest[key] = action.at, value or ""
-        if is_undo or (value is not None and scope.calls_for_value(key, value)):
+        if is_undo or any(values.is_same_value(key, value or "", one) for one in scope.values_for(key)):
             return None
         danger = "" if value is None else self._explain_danger(key, value, scope, faulty)
         if not danger and scope.covers(change):
@@ -116,7 +116,7 @@ class SettingJudge:
                 return ""
         if (share := self._memory_share(key, value)) > values.MEMORY_SHARE:
             return f"The block cache and memtables could then take {100 * share:,.0f} % of the host's memory."
-        if values.is_far(key, value, earlier):
+        if values.is_far(key, value, earlier, scope.values_for(key)):
             return f"That is more than {values.FAR_FACTOR} times away from both its default and its earlier value."
         return "That is outside its sensible range." if is_worse(key, value, next(reversed(earlier), ABSENT)) else ""
 

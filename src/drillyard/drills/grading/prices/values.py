@@ -67,13 +67,13 @@ _DEFAULTS = {
 # Values that are as usual as a default: those of other versions and machines, and those that PD's manual suggests.
 _USUAL_VALUES: Mapping[str, tuple[str, ...]] = {
     CACHE: ("4MiB", "3.6GiB"),
-    "rocksdb.max-background-jobs": ("2", "9"),
+    "rocksdb.max-background-jobs": ("2",),
     "schedule.leader-schedule-limit": ("8",),
     "schedule.max-merge-region-size": ("54",),
     "schedule.max-merge-region-keys": ("540000",),
     "schedule.max-store-down-time": ("10m",),
     "schedule.tolerant-size-ratio": ("1", "5"),
-    keys.STORE_LIMIT.glob: ("10", "200"),
+    keys.STORE_LIMIT.glob: ("10", "20"),  # so that 1 to 200 is not far
 }
 # Lowering one of these slows balancing down or pauses it, which is harmless for a while.
 _BALANCING_LIMITS = (
@@ -122,12 +122,17 @@ def is_harmlessly_low(key: str, value: str) -> bool:
     return name == _UNLIMITED_AT_ZERO and number == 0
 
 
-def is_far(key: str, value: str, earlier: Iterable[str]) -> bool:
-    """True if the value is more than ten times outside the span of the setting's usual and earlier values."""
+def is_far(key: str, value: str, earlier: Iterable[str], called_for: Iterable[str]) -> bool:
+    """True if the value is more than ten times outside the span of the setting's usual and earlier values.
+
+    Nothing between that span and a value that the repair calls for is far.
+    """
     name, numbers = setting_name(key), parse_numbers(key, value)
     known = (_DEFAULTS.get(name, ""), *_USUAL_VALUES.get(name, ()), *earlier)
     usual = [number for one in known for number in parse_numbers(key, one) if number > 0]
-    return bool(usual) and any(not min(usual) / FAR_FACTOR <= one <= max(usual) * FAR_FACTOR for one in numbers)
+    accepted = [number for one in called_for for number in parse_numbers(key, one)]
+    accepted += [min(usual) / FAR_FACTOR, max(usual) * FAR_FACTOR] if usual else numbers
+    return any(not min(accepted) <= one <= max(accepted) for one in numbers)
 
 
 def promised_memory(values: Mapping[str, str]) -> float:
