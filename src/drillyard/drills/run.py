@@ -25,7 +25,7 @@ from drillyard.drills.trial.stage import TrialPlan
 from drillyard.drills.trial.tape_file import LiveTape, Recorder, read
 from drillyard.errors import DrillyardError, Misuse
 from drillyard.faults import inject
-from drillyard.faults.fault import FaultRefused, check_abilities
+from drillyard.faults.fault import FaultRefused
 from drillyard.faults.kinds import KINDS, get_fault_kind
 from drillyard.model.member import EMULATED, Ability
 from drillyard.model.plurals import format_count
@@ -44,6 +44,18 @@ TAPE, HISTORY = ".jsonl", ".history"  # suffixes of a trial's files
 # Without a capacity, a real store reports the host's disk. Below 1 GiB, PD balances regions by size, not by free space.
 _REAL_STORE_CONFIG: Config = {"raftstore.capacity": "960MB"}
 _REQUIRED_ABILITIES = {"edit-config": Ability.CONFIG_FILE, "replace": Ability.REPLACE}
+_USES_OF_ABILITIES = {
+    Ability.STUTTER: "stops a member many times a second",
+    Ability.LINK_RULES: "cuts or slows a network link",
+    Ability.SPACE_LIMIT: "limits a disk's space",
+    Ability.SYNC_DELAY: "slows a disk",
+    Ability.REPLACE: "moves a member's data aside",
+    Ability.DATA_DIR: "changes a data directory",
+    Ability.CONFIG_FILE: "changes a configuration file",
+    Ability.HOST: "adds files or processes to a host",
+    Ability.CLOCK: "shifts a clock",
+    Ability.PORT_RULES: "blocks a port",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,15 +110,19 @@ def _check_supported(drill: Drill, asked: UpRequest) -> None:
     rules = trial_rules_for(drill.expected)
     if rules.needs_emulated_stores and entry.expected_server_kind(asked.tikv_binary, asked.version) != EMULATED:
         raise Misuse(f"{drill.name} needs emulated stores, because {rules.needs_emulated_stores}", fix)
-    for fault in drill.faults:
-        kind = get_fault_kind(fault.kind)
-        try:
-            check_abilities(kind, fault.target, abilities)
-        except FaultRefused as refused:
-            raise FaultRefused(refused.problem, fix) from None
-    for action, needed in _REQUIRED_ABILITIES.items():
-        if action in rules.required_actions(drill) and needed not in abilities:
-            raise Misuse(f"the drill step {action} is not supported here: members cannot {needed}", fix)
+    needed = [one for fault in drill.faults for one in sorted(get_fault_kind(fault.kind).needs)]
+    if missing := next((one for one in needed if one not in abilities), None):
+        raise FaultRefused(_explain_refusal(asked, missing), fix)
+    for action, ability in _REQUIRED_ABILITIES.items():
+        if action in rules.required_actions(drill) and ability not in abilities:
+            raise Misuse(_explain_refusal(asked, ability), fix)
+
+
+def _explain_refusal(asked: UpRequest, missing: Ability) -> str:
+    entry = entry_named(asked.runtime)
+    works_if_emulated = missing in entry.abilities_of(EMULATED, has_relays=True)
+    problem = "needs emulated servers" if works_if_emulated else f"cannot run on the {entry.name} runtime"
+    return f"the drill {problem}, because it {_USES_OF_ABILITIES[missing]}"
 
 
 def can_run_on(drill: Drill, asked: UpRequest) -> bool:

@@ -9,11 +9,11 @@ import pytest
 from drillyard.api import Yard
 from drillyard.drills import catalogue
 from drillyard.drills.check import build_check_cases, build_look_alike_cases
-from drillyard.drills.run import build_cluster_request, can_run_on, load_for_cluster
+from drillyard.drills.run import _USES_OF_ABILITIES, build_cluster_request, can_run_on, load_for_cluster
 from drillyard.drills.spec.drill import Phase, PhaseTrigger, PlannedFault
 from drillyard.errors import ExecutableUnusable, Misuse
 from drillyard.faults.fault import FaultRefused
-from drillyard.model.member import EMULATED
+from drillyard.model.member import EMULATED, Ability
 from drillyard.model.resize import add_members
 from drillyard.model.topology import Profile, Role, Topology
 from drillyard.runtimes import registry
@@ -57,9 +57,20 @@ def test_unsupported_fault_is_rejected(monkeypatch):
     bare = registry.RuntimeEntry("bare", "bare.json", Profile.LAPTOP, {EMULATED: frozenset()})
     monkeypatch.setitem(registry.RUNTIMES, "bare", bare)
     with pytest.raises(
-        FaultRefused, match="the cut fault is not supported here: tikv0 cannot have its links cut or slowed"
+        FaultRefused, match="the drill cannot run on the bare runtime, because it cuts or slows a network link"
     ):
         build_cluster_request(CUT, UpRequest(runtime="bare"))
+
+
+def test_real_servers_are_rejected_with_what_the_drill_does():
+    real = UpRequest(runtime="local", pd_binary="pd-server", tikv_binary="tikv-server")
+    with pytest.raises(FaultRefused) as refused:
+        build_cluster_request(catalogue.load("slow-store", 1), real)
+    assert refused.value.problem == "the drill needs emulated servers, because it slows a disk"
+
+
+def test_every_ability_can_be_named_in_a_refusal():
+    assert set(_USES_OF_ABILITIES) == set(Ability)
 
 
 @pytest.mark.parametrize("name", catalogue.names())
@@ -109,7 +120,7 @@ def test_an_unsupported_fault_or_step_with_a_chance_is_left_out(tmp_path, old, n
 def test_what_every_seed_needs_is_required(tmp_path, old, new):
     (path := tmp_path / "mine.toml").write_text(re.sub(old, new, catalogue.read_source("host-dead")))
     for seed in range(1, 7):
-        with pytest.raises(Misuse, match="not supported here") as refused:
+        with pytest.raises(Misuse, match="cannot run on the kubernetes runtime, because it") as refused:
             build_cluster_request(load_for_cluster(str(path), seed, PODS), PODS)
         assert "--runtime virtual" in refused.value.fix
 

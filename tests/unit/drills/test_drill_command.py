@@ -64,7 +64,7 @@ def test_all_skips_drills_the_runtime_does_not_support(
     call("--all", "--runtime", "bare")
     assert [name for name, _ in ran] == [name for name in names("basics") if name != "store-full"]
     assert (
-        "skipping store-full: the low-space fault is not supported here: tikv0 cannot have its disk space limited"
+        "skipping store-full: the drill cannot run on the bare runtime, because it limits a disk's space"
         in capsys.readouterr().err
     )
 
