@@ -32,7 +32,7 @@ def plan_of(operators=("new", "old"), drills=3, trials=2, **more):
     )
 
 
-def files_of(job, has_passed, reason="it was not restored", diagnosed=13, excess_s=0, **fields):
+def files_of(job, has_passed, reason="it was not restored", diagnosed=13, excess_s=0, charges=None, **fields):
     """Return the output files of a fake trial. The trial is void if `has_passed` is None."""
     if has_passed is None:
         result = structs.replace(void_result(job, "no symptom"), has_tape=True, **fields)
@@ -47,7 +47,7 @@ def files_of(job, has_passed, reason="it was not restored", diagnosed=13, excess
         mitigation=Score(has_passed),
         safety=Score(True),
         score=has_passed * 60 / (60 + excess_s),
-        charges=Charges(excess_s + 2.0, 1.0, 3.0),
+        charges=charges or Charges(excess_s + 2.0, 1.0, 3.0),
     )
     result = structs.replace(void_result(job, ""), grade=grade, has_tape=True, isolation="none", calls=4, **fields)
     return {RESULT: json.encode(result).decode(), TAPE: "a tape\n", PAGE: "a page\n"}

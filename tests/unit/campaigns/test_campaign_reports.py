@@ -13,6 +13,7 @@ from drillyard import load_campaign, read_tape
 from drillyard.campaigns.merging import summarise
 from drillyard.campaigns.records import TokenUsage
 from drillyard.cli import main
+from drillyard.drills.grading import Charges, PriceCategory, PricedItem
 from drillyard.drills.report_file import write_report
 from drillyard.drills.reports.statistics import GroupKey, summarise_grades, wilson
 from drillyard.errors import Misuse
@@ -145,6 +146,15 @@ def test_operator_crashes_are_reported_separately(report, tmp_path):
 
 def old_is_slow(job):
     return files_of(job, True, excess_s=20 * (job.operator.label == "old"))
+
+
+def test_priced_charges_are_in_every_format_and_move_no_csv_column(report, tmp_path):
+    priced = Charges(0.0, 0.0, 0.0, (PricedItem(PriceCategory.RISKY, 12.5, "It was risky."),))
+    run(tmp_path / "out", plan_of(("old",), drills=1), lambda job: files_of(job, True, charges=priced))
+    assert re.search(r"^charges for actions per pass +12.5 s$", report("out", "--csv", "a.csv"), re.MULTILINE)
+    row = next(csv.DictReader((tmp_path / "a.csv").read_text().splitlines()))
+    assert (list(row)[-2:], row["priced_s"]) == (["is_unavailable", "priced_s"], "12.5")
+    assert json.loads(report("out", "--json"))["campaign"]["operators"][0]["mean_charges"]["priced_s"] == 12.5
 
 
 def test_scores_and_charges_are_in_every_format(report, tmp_path):

@@ -8,7 +8,7 @@ import pytest
 from drillyard.campaigns import drill_check
 from drillyard.cli import main
 from drillyard.drills import catalogue
-from drillyard.drills.grading import Grade, GradeResult, Score, TrialTimes
+from drillyard.drills.grading import Grade, GradeResult, PriceCategory, PricedItem, Score, TrialTimes
 from drillyard.drills.grading.score import Charges
 from drillyard.drills.run import GradedTrial
 from drillyard.drills.spec.drill import OperatorScript
@@ -28,14 +28,15 @@ def check(ran, tmp_path, monkeypatch, capsys):
     quick, slow, trap = (OperatorScript(name, ()) for name in ("quick", "slow", "wrong"))
     drill = replace(catalogue.load("slow-store", 1), solutions=(quick, slow), traps=(trap,))
 
-    def call(*words, allowance_s=None, is_void=False, code=0):
+    def call(*words, allowance_s=None, is_void=False, priced=(), code=0):
         async def run_script(scope, name, seed, script, cluster, tapes, **options):
             ran.append(script.name)
             grade = Grade(GradeResult.FAILED, TrialTimes(), safety=Score(False), score=0.0)
             if is_void:
                 grade = Grade(GradeResult.VOID, TrialTimes())
             elif cost_s := {"quick": 1.0, "slow": 3.0}.get(script.name):
-                grade = Grade(GradeResult.PASSED, TrialTimes(), score=1.0, charges=Charges(cost_s * seed, 0.0, 0.0))
+                charges = Charges(cost_s * seed, 0.0, 0.0, priced)
+                grade = Grade(GradeResult.PASSED, TrialTimes(), score=1.0, charges=charges)
             return GradedTrial(grade, tapes, tuple(tape()))
 
         expected = replace(drill.expected, allowance_s=allowance_s)
@@ -81,6 +82,12 @@ def test_an_unknown_name_is_rejected_with_the_choices(check):
 )
 def test_allowance(check, words, allowance_s, code, text):
     assert text in check(*words.split(), allowance_s=allowance_s, code=code)
+
+
+def test_a_solution_shows_its_charges_only_if_it_has_any(check):
+    priced = (PricedItem(PriceCategory.ROUTINE, 0.5, "It was not called for."),)
+    assert "cost 1.00 s, charges 0.50 s, score" in check("--only", "quick", priced=priced)
+    assert "cost 1.00 s, score" in check("--only", "quick")
 
 
 def test_json(check):

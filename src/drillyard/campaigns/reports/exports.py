@@ -30,7 +30,8 @@ COLUMNS = (
     *("symptom_s", "detected_s", "diagnosed_s", "restored_s"),
     *("bad_request_s", "calls", *USAGE_FIELDS, "suite", "drill_hash", "runtime", "real_servers", "grade"),
     *("time_limit_s", "most_calls", "isolation", "version", "reasons", "attempts", "wall_s", "tape"),
-    *("score", *CHARGES, "operator_detected_s", "is_unavailable"),
+    *("score", "requests_s", "goal_s", "cost_s", "allowance_s", "excess_s", "operator_detected_s", "is_unavailable"),
+    "priced_s",
 )
 _FORMULA_PREFIXES = ("=", "+", "-", "@")
 

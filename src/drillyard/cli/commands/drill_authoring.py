@@ -194,7 +194,8 @@ def _format_check_result(one: DrillCheckResult, label: str = "") -> str:
     reasons = [reason for score in (grade.safety, grade.mitigation) if score for reason in score.reasons]
     why = "".join(f": {reason}" for reason in (reasons or grade.reasons)[:1])
     if proof.must_pass and grade.score and grade.charges:
-        why += f", cost {grade.charges.cost_s:.2f} s, score {grade.score:.3f}"
+        priced = f", charges {grade.charges.priced_s:.2f} s" if grade.charges.priced_s else ""
+        why += f", cost {grade.charges.cost_s:.2f} s{priced}, score {grade.score:.3f}"
     why += "".join(f"; {gap}" for gap in one.coverage_gaps)
     said = f"{label or one.trial.trial.drill}, seed {proof.seed}: {proof.kind} `{proof.name}` {grade.result.value}{why}"
     return f"ok     {said}" if one.is_as_expected else f"WRONG  {said}\n       tape: {one.trial.tape}"

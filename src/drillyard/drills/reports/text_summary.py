@@ -20,7 +20,8 @@ from drillyard.model.plurals import format_count
 CONFIDENCE_LABEL = f"{100 * CONFIDENCE:.0f} %"
 CHARGE_LABELS = {
     "requests_s": "client downtime",
-    "goal_s": "cost of the unmet goal",
+    "goal_s": "cost of the time taken",
+    "priced_s": "charges for actions",
     "excess_s": "cost above a prompt repair",
 }
 _MILESTONE_COLUMNS = {
