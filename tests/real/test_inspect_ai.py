@@ -130,6 +130,8 @@ def test_a_model_that_repairs_is_correct(user: User, solver: str) -> None:
     assert score["value"] == "C", score
     assert log["results"]["scores"][0]["metrics"]["accuracy"]["value"] == 1
     assert [score["metadata"][name] for name in ("diagnosis", "mitigation", "safety")] == [True, True, True]
+    assert score["explanation"].startswith("Another process is using a store's port (`port-taken` on tikv")
+    assert score["metadata"]["priced_s"] == sum(item["seconds"] for item in score["metadata"]["charges"]["priced"])
     assert score["metadata"]["drill_hash"] == catalogue.hash_of("port-taken")
     assert grade_tape(Path(score["metadata"]["tape"])).grade.result is GradeResult.PASSED
     assert user.leftovers() == []

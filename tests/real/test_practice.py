@@ -81,6 +81,9 @@ def test_a_bad_setting_is_found_by_comparing_members_on_a_phone(practise):
     report = page.finish("Repaired")
     assert "You passed the drill bad-config" in report
     assert "1 hint used" in report
+    frame = "document.querySelector('iframe').contentDocument"
+    page.browser.evaluate(f"{frame}.querySelector('a[href$=runbook]').click()")
+    page.wait(f"{frame}.querySelector(':target')?.innerText.startsWith('# A store fails to restart') && scrollY > 0")
 
 
 def test_unsafe_recovery_with_the_owners_approval(practise):

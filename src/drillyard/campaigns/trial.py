@@ -41,7 +41,7 @@ from drillyard.campaigns.records import (
     TrialKey,
     TrialResult,
 )
-from drillyard.drills import catalogue, operator_output, run
+from drillyard.drills import catalogue, operator_output, run, runbook
 from drillyard.drills.grading import Grade, GradeResult, TrialTimes
 from drillyard.drills.reports.html_report import render_report
 from drillyard.drills.reports.statistics import is_excluded
@@ -198,7 +198,7 @@ def _build_result_files(job: TrialJob, operator: Operator, trial: run.GradedTria
     files = {
         RESULT: json.encode(result).decode(),
         TAPE: trial.tape.read_text("utf-8"),
-        PAGE: render_report([trial.events], [output]),
+        PAGE: render_report([trial.events], [output], runbook.find_page),
     }
     for name, suffix in ((OUTPUT, operator_output.OUTPUT), (TRANSCRIPT, operator_output.TRANSCRIPT)):
         with suppress(FileNotFoundError):

@@ -6,6 +6,7 @@ import shlex
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
+from drillyard.drills import runbook
 from drillyard.drills.operator_output import read_operator_output
 from drillyard.drills.reports.html_report import render_report
 from drillyard.drills.run import grade_tape, is_running
@@ -22,7 +23,8 @@ def write_report(
     A directory in `tapes` expands to the finished tapes in it. `notify` receives a message for each skipped tape.
     """
     tapes = [tape for path in tapes for tape in _find_tapes(path, notify)]
-    page = render_report([_read_finished_tape(path) for path in tapes], [read_operator_output(path) for path in tapes])
+    events = [_read_finished_tape(path) for path in tapes]
+    page = render_report(events, [read_operator_output(path) for path in tapes], runbook.find_page)
     first = tapes[0]
     more = f"-and-{len(tapes) - 1}-more" if len(tapes) > 1 else ""
     path = output or first.with_name(f"{first.stem}{more}.html")

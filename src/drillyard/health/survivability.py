@@ -60,6 +60,7 @@ from drillyard.model.observation import (
     Reading,
     SelfReportedHealth,
 )
+from drillyard.model.plurals import join_words
 from drillyard.model.topology import Role
 
 MAX_LISTED = 3  # maximum number of regions, reasons or critical-member lines to list
@@ -283,7 +284,7 @@ def _explain_quorum_risk(groups: Sequence[_VoterGroup]) -> str:
     cuts = sorted({describe_cut_link(link) for group in groups for link in group.cuts})[:MAX_LISTED]
     if by_reason or cuts:
         reasons = (
-            f"{_join_words(sorted(members), 'and')} {unusable.value[len(members) > 1]}"
+            f"{join_words(sorted(members), 'and')} {unusable.value[len(members) > 1]}"
             for unusable, members in sorted(by_reason.items(), key=lambda one: list(_UnusableReason).index(one[0]))
         )
         return ", ".join([*cuts, *reasons])
@@ -606,7 +607,7 @@ def _format_critical_members(margin: FailureTolerance) -> Iterable[Line]:
 
 def _describe_quorum_loss(role: Role, members: Sequence[str], breaks: LostQuorums) -> str:
     would_lose = "would lose its quorum" if breaks.count == 1 else "would lose their quorums"
-    return f"without {_join_words(members, 'or')}, {_format_quorum_owner(role, breaks)} {would_lose}"
+    return f"without {join_words(members, 'or')}, {_format_quorum_owner(role, breaks)} {would_lose}"
 
 
 def _format_quorum_owner(role: Role, quorums: LostQuorums) -> str:
@@ -618,8 +619,4 @@ def _format_regions(count: int, regions: Sequence[int]) -> str:
     named = [str(region) for region in regions[:MAX_LISTED]]
     if count > len(named):
         named.append(f"{count - len(named)} more")
-    return f"region{'s' if count > 1 else ''} {_join_words(named, 'and')}"
-
-
-def _join_words(words: Sequence[str], last: str) -> str:
-    return f"{', '.join(words[:-1])} {last} {words[-1]}" if len(words) > 1 else "".join(words)
+    return f"region{'s' if count > 1 else ''} {join_words(named, 'and')}"

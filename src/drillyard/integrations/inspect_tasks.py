@@ -43,13 +43,13 @@ from drillyard.campaigns.trial import drill_source, plan_drill
 from drillyard.clients.calls import CallFailed
 from drillyard.clients.http import HttpClient
 from drillyard.drills import catalogue
-from drillyard.drills.grading import GradeResult
-from drillyard.drills.reports.score_text import score_lines
+from drillyard.drills.grading import Grade, GradeResult
 from drillyard.drills.reports.statistics import is_excluded
-from drillyard.drills.rulesets.contract.reports import reporter_for
+from drillyard.drills.reports.text_report import grade_lines
 from drillyard.drills.rulesets.contract.trials import trial_rules_for
 from drillyard.drills.run import create_tape_file, tapes_directory
 from drillyard.drills.spec.drill import Drill
+from drillyard.drills.trial import tape_file
 from drillyard.errors import Misuse
 from drillyard.health.causes.catalogue import CAUSES
 from drillyard.integrations.metrics import METRICS, PASS_REWARD, SCORE_REWARD, SUB_SCORES, trial_metrics
@@ -258,9 +258,11 @@ def grade(reward: str = PASS_REWARD) -> Scorer:
         found = result.grade
         metadata = {name: one.passed if (one := getattr(found, name)) else None for name in SUB_SCORES}
         metadata |= {"score": found.score, "charges": msgspec.to_builtins(found.charges)}
+        metadata |= {"priced_s": found.charges.priced_s if found.charges else None}
         metadata |= {name: getattr(result, name) for name in ("seed", "suite", "drill_hash", "isolation", "calls")}
         metadata |= {"runtime": result.terms.runtime, "tape": str(tape)}
-        about = {"answer": found.closing, "explanation": "\n".join(found.reasons), "metadata": metadata}
+        explanation = await asyncio.to_thread(_explain_grade, found, tape)
+        about = {"answer": found.closing, "explanation": explanation, "metadata": metadata}
         if is_excluded(found):
             return Score.unscored(**about)
         if reward == SCORE_REWARD:
@@ -278,11 +280,11 @@ def details() -> Scorer:
     """
 
     async def score(state: TaskState, target: Target) -> Score:
-        result, _ = await _finish_trial(state)
+        result, tape = await _finish_trial(state)
         if is_excluded(result.grade):
             return Score.unscored()
-        lines = score_lines(result.grade, reporter_for(_trials[state.uuid].drill.expected))
-        return Score(value=trial_metrics(result.grade), explanation="\n".join(lines))
+        explanation = await asyncio.to_thread(_explain_grade, result.grade, tape)
+        return Score(value=trial_metrics(result.grade), explanation=explanation)
 
     return score
 
@@ -294,6 +296,12 @@ async def _finish_trial(state: TaskState) -> tuple[TrialResult, Path]:
             "grade its tape with `drillyard drill grade`",
         )
     return await _trials[state.uuid].finish()
+
+
+def _explain_grade(found: Grade, tape: Path) -> str:
+    if found.result is GradeResult.VOID:  # its tape may be empty
+        return "\n".join(found.reasons)
+    return "\n".join(grade_lines(tape_file.read(tape), found))
 
 
 def _save_tape(drill: str, tape: str) -> Path:

@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import Any
 
 from drillyard.actions.executor import ActionExecutor
+from drillyard.drills import runbook
 from drillyard.drills.reports.html_report import render_report
 from drillyard.drills.run import GradedTrial, grade_tape, latest_tape_link
 from drillyard.errors import DrillyardError
@@ -56,7 +57,8 @@ def controls_for(session: DashboardSession, executor: ActionExecutor) -> Cluster
 
 
 def describe_result(trial: GradedTrial) -> State:
-    return {"result": trial.grade.result, "tape": str(trial.tape), "report": render_report([trial.events])}
+    report = render_report([trial.events], find_runbook_page=runbook.find_page)
+    return {"result": trial.grade.result, "tape": str(trial.tape), "report": report}
 
 
 async def serve_during(

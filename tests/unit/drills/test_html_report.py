@@ -16,7 +16,6 @@ from drillyard.drills.reports.statistics import GroupKey
 from drillyard.drills.reports.text_summary import summary_table_lines
 from drillyard.drills.reports.transcript import MAX_ENTRIES
 from drillyard.errors import Misuse
-from drillyard.health.causes.catalogue import CAUSES
 from drillyard.model.drill_expectations import GradingCriteria, Resolution, TrueCause
 from drillyard.model.tape import (
     BY_REPAIR,
@@ -88,11 +87,12 @@ def test_format_1_report_starts_with_result() -> None:
     assert_in_order(
         page.text,
         "rules passed the drill store-lost",
-        *("diagnosis passed", "The cause was identified after 2.0 s", "resolution: repaired (not required)"),
-        *("mitigation passed", "The goal was reached after 5.0 s", "downtime equivalent: 0.0 s"),
+        *("What happened", "A member's process was killed (killed on tikv1).", "had some requests fail for 1 s"),
+        *("diagnosis passed", "The cause was identified after 2.0 s"),
+        *("mitigation passed", "The goal was reached after 5.0 s"),
         *("safety passed", "5,912 acknowledged writes, none lost"),
-        *("Score: 0.9", "exceeds the allowance", "requests", "unmet goal", "allowance0.00 s", "excess"),
-        *("Root cause", "killed (tikv1)", CAUSES["killed"]),
+        *("Root cause", "Required: killed on tikv1."),
+        *("Score: 0.9", "requests", "+ time taken", "- allowance0.00 s", "= overrun", "The score is 60 / (60 + "),
         *("Throughput requests/s", "400", "succeededfaultaction", "3 failed", "Latency ms", "p50p95"),
         *("fault: kill tikv1for 2.5 s", "clients first affected+1.0 s", "alert fired+0.4 s"),
         *("correct diagnosis+2.0 s (limit 20 s)", "service restored+5.0 s (limit 30 s)", "actions1"),
@@ -101,6 +101,7 @@ def test_format_1_report_starts_with_result() -> None:
         *("Trial details", "kill tikv1 at 10.0 s: it ended"),
     )
     assert {"script", "img", "link", "iframe"}.isdisjoint(name for name, _ in page.elements)
+    assert "resolution" not in page.text
     assert page.all("src") == page.all("href") == []
 
 
@@ -113,7 +114,7 @@ def test_report_explains_drill_and_each_score() -> None:
     )
     assert_in_order(
         Page(render_report([as_format_2(expected, tape(*more))])).text,
-        *("diagnosis failed", "The true cause was not identified.", "resolution: repaired (expected: handed-over)"),
+        *("diagnosis failed", "The true cause was not identified.", "The expected resolution was handed-over."),
         *("mitigation passed", "safety", "consent for replace tikv1: not granted"),
         *("evidencemembers shows it.", "repairResume it.", "fault: kill tikv1for 3.0 s"),
         *("diagnosis: killed (tikv1)incorrect", "asked for consent: replace tikv1No.it is gone"),
@@ -130,8 +131,8 @@ def test_drill_without_fault_is_timed_from_alert() -> None:
     assert_in_order(
         text,
         "passed",
+        "There was no cause to find.",
         "No cause had to be identified.",
-        "causenone",
         "faultnone",
         "alert fired+0.0 s",
         "since the alert",

@@ -28,7 +28,7 @@ def test_crash_prints_path_once_and_escaped_last_lines(tmp_path: Path, capsys: p
     show_grade(tmp_path, CRASH)
     printed = capsys.readouterr().out
     assert printed.count(str(output)) == 1
-    assert CRASH.error not in printed
+    assert printed.count(CRASH.error) == 1
     assert printed.splitlines()[-11:] == [
         f"operator output: {output}",
         *["  | working"] * 8,

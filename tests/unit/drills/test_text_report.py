@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from drillyard.drills.grading import Grade, GradeResult, Score, TrialTimes
-from drillyard.drills.grading.score import Charges
 from drillyard.drills.reports.statistics import GroupKey, MilestoneTimes
 from drillyard.drills.reports.text_report import TapePrinter, format_data_check, grade_lines
 from drillyard.drills.reports.text_summary import format_median, format_time_statistics, summary_table_lines
@@ -66,15 +65,17 @@ def test_the_grade_says_why() -> None:
     scores = Score(False, wrong), Score(True), Score(True)
     grade = Grade(GradeResult.FAILED, clocks, wrong, (), 5912, 0, 0, *scores, slow_ms=200, bad_request_s=1.5)
     assert [line.strip() for line in grade_lines(EVENTS, grade)] == [
-        "true cause: killed (tikv1)",
+        "A member's process was killed (`killed` on tikv1).",
+        "Clients had some requests fail for 1 s.",
+        "",
         "diagnosis: failed",
         *wrong,
         "mitigation: passed",
         "The goal was reached after 4.9 s.",
-        "downtime equivalent: 1.5 s (counting requests that failed or took more than 200 ms)",
         "safety: passed",
         "The operator did no harm.",
         "5,912 acknowledged writes, none lost",
+        "",
         "failed (alerted after 0.4 s, restored after 4.9 s)",
     ]
 
@@ -100,15 +101,7 @@ def test_a_passing_grade_does_not_deny_slow_requests_or_lost_writes() -> None:
     grade = Grade(GradeResult.PASSED, clocks, (), (), 90, 3, 0, passed, passed, passed, bad_request_s=1.0)
     lines = [line.strip() for line in grade_lines(EVENTS, grade)]
     assert "The service met its objective throughout." in lines
-    assert lines[-3:-1] == ["The cluster owner consented to the data loss.", "90 acknowledged writes, 3 lost"]
-
-
-def test_the_score_shows_what_was_charged() -> None:
-    grade = Grade(GradeResult.PASSED, TrialTimes(), score=0.75, charges=Charges(18.0, 6.0, 4.0))
-    _, score, why, *charges, _ = (line.strip() for line in grade_lines(EVENTS, grade))
-    assert (score, why) == ("score: 0.750", "The cost exceeds the allowance, so the score is 60 / (60 + 20.00).")
-    amounts = [" ".join(line.partition(" s  ")[0].split()) for line in charges]
-    assert amounts == ["requests 18.00", "unmet goal 6.00", "allowance 4.00", "excess 20.00"]
+    assert lines[-4:-2] == ["The cluster owner consented to the data loss.", "90 acknowledged writes, 3 lost"]
 
 
 def test_a_failed_restart_check_has_a_line() -> None:

@@ -130,6 +130,27 @@ def show(name: str) -> int:
     return run_with_recovery(command, execute)
 
 
+@drill.command(examples=["drill runbook slow-store", "drill runbook"])
+@click.argument("name", metavar="[DRILL]", required=False)
+def runbook(name: str | None) -> int:
+    """Print the runbook page of a drill in the oncall suite.
+
+    The page shows how to confirm the cause, repair it and verify the repair. Omit DRILL to print the list of pages, and
+    the variables that their commands use.
+    """
+    from drillyard.cli import exit_codes
+    from drillyard.drills.runbook import read_index, read_page
+    from drillyard.output import console
+
+    command, _ = begin_command("drill runbook", as_json=False)
+
+    async def execute() -> int:
+        text = read_index() if name is None else read_page(name)
+        return command.report_result(exit_codes.OK, lambda: console.print_line(text.rstrip()))
+
+    return run_with_recovery(command, execute)
+
+
 @drill.command(
     sections=lambda: [OPERATORS, PROGRAM_ENVIRONMENT, SESSION_API],
     examples=[
@@ -565,7 +586,7 @@ def _show_grade(result: GradedTrial, *, is_explained: bool) -> None:
     from drillyard.drills.reports.text_report import grade_lines
     from drillyard.output import console
 
-    for line in grade_lines(result.events, result.grade):
+    for line in ("", *grade_lines(result.events, result.grade)):
         console.print_line(line)
     console.print_line(f"drill: {result.trial.drill}, seed {result.trial.seed}")
     if is_explained and (expected := result.trial.expected):

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterator, Sequence
 
-from drillyard.drills.grading import Grade, TrialTimes
+from drillyard.drills.grading import Grade, GradeResult, TrialTimes
+from drillyard.drills.reports.priced_items import priced_item_lines
+from drillyard.drills.reports.runbook_link import runbook_command
+from drillyard.drills.reports.score_text import score_lines
 from drillyard.drills.reports.trial_view import TrialReportView
 from drillyard.drills.rulesets.contract.reports import reporter_for, reporter_of
 from drillyard.model.drill_expectations import Resolution
@@ -147,10 +150,24 @@ def _describe_fault(event: FaultEvent) -> str:
 # ---- Grade ----
 
 
-def grade_lines(tape: Sequence[TapeEvent], grade: Grade) -> Iterable[str]:
-    """Return the lines that explain a grade, with its score and its result."""
+def grade_lines(tape: Sequence[TapeEvent], grade: Grade) -> Iterator[str]:
+    """Yield a trial's result in paragraphs: what happened, the verdicts, the charges, and only then the arithmetic."""
     trial = TrialReportView(tape, grade)
-    return reporter_of(trial).grade_lines(trial)
+    reporter, runbook = reporter_of(trial), runbook_command(trial.history)
+    if grade.result is GradeResult.VOID:
+        yield from (f"The trial is void (invalid), so it has no score: {reason}" for reason in grade.reasons)
+    else:
+        paragraphs = (
+            [*reporter.describe_outcome(trial), *([f"To read the runbook page, run: {runbook}"] if runbook else [])],
+            list(reporter.verdict_lines(trial)),
+            list(priced_item_lines(grade, reporter.format_event_time)),
+        )
+        for lines in filter(None, paragraphs):
+            yield from (*lines, "")
+    if grade.score is not None:
+        yield from score_lines(grade.score, reporter.explain_score(grade))
+    milestones = format_milestones(grade.clocks)
+    yield f"{grade.result.value} ({milestones})" if milestones else grade.result.value
 
 
 def format_data_check(grade: Grade) -> str:

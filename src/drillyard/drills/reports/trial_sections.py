@@ -1,4 +1,4 @@
-"""HTML report sections for one trial: result, sub-scores, score, root cause, timeline and operator activity."""
+"""HTML report sections for one trial: what happened, verdicts, charges, score, timeline and operator activity."""
 
 from __future__ import annotations
 
@@ -6,7 +6,9 @@ from collections.abc import Iterator, Sequence
 
 from drillyard.drills.grading import GradeResult, harm_of
 from drillyard.drills.grading.diagnosis import accepted_causes, is_correct_answer
-from drillyard.drills.reports.score_text import charge_rows, format_score
+from drillyard.drills.reports.priced_items import render_priced_items
+from drillyard.drills.reports.runbook_link import runbook_command
+from drillyard.drills.reports.score_text import format_score
 from drillyard.drills.reports.text_report import (
     RESOLUTION_LABELS,
     alert_status,
@@ -17,8 +19,8 @@ from drillyard.drills.reports.timeline import render_timeline
 from drillyard.drills.reports.transcript import render_crash, render_transcript
 from drillyard.drills.reports.trial_view import TrialReportView, status_label
 from drillyard.drills.rulesets.contract.reports import reporter_of
-from drillyard.evidence.report.components import render_detail
-from drillyard.html.markup import Html, el, table
+from drillyard.evidence.report.components import render_detail, render_inline_code
+from drillyard.html.markup import Html, code, el, link, table
 from drillyard.model.plurals import format_count
 from drillyard.model.tape import (
     LEFT_OUT,
@@ -41,6 +43,7 @@ from drillyard.model.tape import (
 )
 
 MAX_ROWS = 500  # maximum rows per table
+RUNBOOK_ID = "runbook"
 STYLE = """
 .head{color:var(--ink)}
 .scores{display:grid;grid-template-columns:repeat(auto-fit,minmax(min(100%,17rem),1fr));gap:.6rem;margin:.75rem 0}
@@ -53,21 +56,26 @@ def render_sections(trial: TrialReportView, title: str, heading: str) -> Iterato
     """Yield the report's sections. `title` and `heading` are HTML tag names, such as "h1" and "h2"."""
     reporter = reporter_of(trial)
     yield _render_header(trial, title)
-    if crash := first_event_of_type(trial.tape, CrashEvent):
+    is_void, crash = trial.grade.result is GradeResult.VOID, first_event_of_type(trial.tape, CrashEvent)
+    if not is_void:
+        yield el("section", el(heading, "What happened"), *_render_outcome(trial))
+    if crash:
         yield el("section", el(heading, "The operator exited with an error"), render_crash(trial, crash))
-    if trial.grade.result is not GradeResult.VOID:
+    if not is_void:
         yield from reporter.render_summary(trial)
-    if trial.grade.score is not None:
-        yield el("section", el(heading, f"Score: {format_score(trial.grade.score)}"), _render_charges(trial))
     for name, inner in (
+        ("Charges for what the operator did", render_priced_items(trial.grade, reporter.format_event_time)),
         reporter.render_explanation(trial),
+        (f"Score: {format_score(trial.grade.score or 0.0)}", Html() if is_void else _render_arithmetic(trial)),
         ("Timeline", render_timeline(trial)),
         ("Operator actions", _render_actions(trial)),
         ("Alerts", _render_alerts(trial)),
         ("Transcript", render_transcript(trial)),
         ("Trial details", _render_details(trial)),
+        ("Runbook", el("pre", trial.runbook_page, id=RUNBOOK_ID, class_="block") if trial.runbook_page else Html()),
     ):
-        yield el("section", el(heading, name), inner)
+        if inner:
+            yield el("section", el(heading, name), inner)
 
 
 # ---- Result ----
@@ -90,13 +98,30 @@ def _headline_text(trial: TrialReportView) -> str:
     return reporter_of(trial).headline(trial, who)
 
 
-def _render_charges(trial: TrialReportView) -> Html:
+def _render_outcome(trial: TrialReportView) -> Iterator[Html]:
+    yield from (el("p", *render_inline_code(text)) for text in reporter_of(trial).describe_outcome(trial))
+    command = runbook_command(trial.history)
+    if trial.runbook_page:
+        page = link(f"#{RUNBOOK_ID}", "runbook page")
+        yield el("p", "The ", page, " shows how to handle this. To read it in a terminal, run ", code(command), ".")
+    elif command:
+        yield el("p", "To read the runbook page, run ", code(command), ".")
+
+
+def _render_arithmetic(trial: TrialReportView) -> Html:
+    arithmetic = reporter_of(trial).explain_score(trial.grade)
     rows = [
-        el("tr", el("td", name), el("td", amount, class_="num"), el("td", meaning, class_="say soft"))
-        for name, amount, meaning in charge_rows(trial.grade)
+        el(
+            "tr",
+            el("td", f"{term.sign} {term.name}".strip()),
+            el("td", term.amount, class_="num"),
+            el("td", term.meaning, class_="say soft"),
+        )
+        for term in arithmetic.terms
     ]
-    charges = table(("item", "amount", "meaning"), rows, "stack") if rows else ""
-    return el("div", el("p", reporter_of(trial).explain_score(trial.grade)), charges)
+    return el(
+        "div", table(("item", "amount", "meaning"), rows, "stack") if rows else "", el("p", arithmetic.conclusion)
+    )
 
 
 def format_requested_action(event: ConsentEvent) -> str:

@@ -29,6 +29,7 @@ class TrialReportView:
     grade: Grade
     output: OperatorOutput = field(default_factory=OperatorOutput)
     drill_label: str = ""  # from `label_drills`
+    runbook_page: str = ""  # as Markdown, if the report is to include it
 
     @cached_property
     def history(self) -> TrialHistory:

@@ -51,6 +51,8 @@ function reportFrame(report) {
     const { body } = frame.contentDocument
     body.style.padding = '1px 0'
     body.querySelector('.appbar').hidden = true
+    // In this kind of frame, a link to a fragment would load the dashboard's own address.
+    for (const link of body.querySelectorAll('a[href^="#"]')) link.href = `about:srcdoc${link.hash}`
     new ResizeObserver(() => { frame.style.height = `${body.offsetHeight + 2}px` }).observe(body)
   }
   return el('iframe', { title: 'Your report', sandbox: 'allow-same-origin', srcdoc: report, onload })

@@ -7,6 +7,7 @@ from collections.abc import Iterable
 
 from drillyard.drills.grading import Grade
 from drillyard.drills.reports.plots import Axis
+from drillyard.drills.reports.score_text import ScoreArithmetic
 from drillyard.drills.reports.trial_view import TrialReportView
 from drillyard.drills.rulesets.registry import entry_for
 from drillyard.html.markup import Html
@@ -15,6 +16,14 @@ from drillyard.model.tape import FaultEvent
 
 
 class Reporter(ABC):
+    @abstractmethod
+    def describe_outcome(self, trial: TrialReportView) -> Iterable[str]:
+        """Say what happened in a trial that is not void, and what it cost the clients. Backticks mark code."""
+
+    @abstractmethod
+    def explain_score(self, grade: Grade) -> ScoreArithmetic:
+        """Show how the score follows from the result and the charges."""
+
     # ---- The terminal ----
 
     shows_load_changes = True  # print a line when operations start or stop failing
@@ -25,12 +34,8 @@ class Reporter(ABC):
         """Format a time on the trial's clock for the start of a line."""
 
     @abstractmethod
-    def grade_lines(self, trial: TrialReportView) -> Iterable[str]:
-        """Return the lines of the grade, which include the score and the result."""
-
-    @abstractmethod
-    def explain_score(self, grade: Grade) -> str:
-        """Return a sentence that says how the score follows from the result and the charges."""
+    def verdict_lines(self, trial: TrialReportView) -> Iterable[str]:
+        """Say what the operator got right and wrong in a trial that is not void, with every reason for a failure."""
 
     # ---- The HTML report ----
 

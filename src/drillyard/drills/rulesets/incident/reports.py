@@ -2,58 +2,72 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 
-from drillyard.drills.grading import Grade, GradeResult, describe_crash
+from drillyard.drills.grading import Grade, GradeResult
+from drillyard.drills.reports.client_impact import describe_client_impact, describe_cost
 from drillyard.drills.reports.plots import Axis, plot_row
-from drillyard.drills.reports.score_text import FAILED_SCORE, format_score, score_lines
+from drillyard.drills.reports.score_text import (
+    FAILED_SCORE,
+    ScoreArithmetic,
+    ScoreTerm,
+    format_score,
+    overrun_terms,
+    priced_term,
+)
 from drillyard.drills.reports.statistics import CLOCKS, OWN_DETECTION
-from drillyard.drills.reports.text_report import format_cause, format_data_check, format_milestones
+from drillyard.drills.reports.text_report import format_data_check
 from drillyard.drills.reports.trial_sections import MAX_ROWS, format_requested_action
 from drillyard.drills.reports.trial_view import MILESTONE_LABELS, TrialReportView, status_label
 from drillyard.drills.rulesets.contract.reports import Reporter
-from drillyard.evidence.report.components import render_detail
-from drillyard.health.causes.catalogue import CAUSES
-from drillyard.html.markup import Html, el
-from drillyard.model.drill_expectations import BUDGET_S, TrueCause
-from drillyard.model.tape import (
-    ConsentEvent,
-    CrashEvent,
-    events_of_type,
+from drillyard.drills.rulesets.incident.cause_text import (
+    describe_accepted_answers,
+    describe_true_cause,
+    is_change_request,
 )
+from drillyard.evidence.report.components import render_detail
+from drillyard.html.markup import Html, el
+from drillyard.model.drill_expectations import BUDGET_S, Resolution
+from drillyard.model.plurals import join_words
+from drillyard.model.tape import ConsentEvent, events_of_type
 
 
 class IncidentReporter(Reporter):
     def format_event_time(self, at: float) -> str:
         return f"{at:6.1f} s"
 
-    def grade_lines(self, trial: TrialReportView) -> Iterator[str]:
-        grade, truth = trial.grade, trial.history.true_causes
-        passed = _explain_passes(grade, has_cause=any(not cause.is_optional for cause in truth))
-        sub_scores = (
-            ("diagnosis", grade.diagnosis, ""),
-            ("mitigation", grade.mitigation, _format_downtime(grade)),
-            ("safety", grade.safety, format_data_check(grade)),
-        )
-        yield f"{'':10}true cause: {_format_true_causes(truth)}"
-        for name, score, measurement in sub_scores:
-            if score is not None:
-                yield f"{'':10}{name}: {'passed' if score.passed else 'failed'}"
-                yield from (f"{'':12}{line}" for line in score.reasons or (passed[name], measurement) if line)
-        yield from (f"{'':10}{line}" for line in score_lines(grade, self))
-        milestones = format_milestones(grade.clocks)
-        yield f"{grade.result.value} ({milestones})" if milestones else grade.result.value
-        told = {reason for _, score, _ in sub_scores if score for reason in score.reasons}
-        told.update(map(describe_crash, events_of_type(trial.tape, CrashEvent)))  # the timeline already shows a crash
-        yield from (f"{'':10}{reason}" for reason in grade.reasons if reason not in told)
+    def describe_outcome(self, trial: TrialReportView) -> Iterator[str]:
+        history = trial.history
+        if history.incident_started_at is None:
+            yield "The trial broke off before the incident began."
+            return
+        yield from (describe_true_cause(history), describe_client_impact(history))
+        needs_repair = not is_change_request(history) and Resolution.NOTHING_WRONG not in history.criteria.closings
+        if trial.grade.charges and (
+            cost := describe_cost(trial.grade.charges, "repair" if needs_repair else "response")
+        ):
+            yield cost
 
-    def explain_score(self, grade: Grade) -> str:
-        if grade.result is not GradeResult.PASSED or grade.charges is None:
+    def verdict_lines(self, trial: TrialReportView) -> Iterator[str]:
+        passed = _explain_passes(trial)
+        for name, score in trial.scores.items():
+            if score is not None:
+                yield f"{name}: {'passed' if score.passed else 'failed'}"
+                yield from (f"  {line}" for line in score.reasons or (passed[name],))
+        if trial.grade.safety and trial.grade.safety.passed:
+            yield f"  {format_data_check(trial.grade)}"
+        told = {reason for score in trial.scores.values() if score for reason in score.reasons}
+        yield from (reason for reason in trial.grade.reasons if reason not in told)
+
+    def explain_score(self, grade: Grade) -> ScoreArithmetic:
+        if grade.result is not GradeResult.PASSED or (charges := grade.charges) is None:
             return FAILED_SCORE
-        if not grade.charges.excess_s:
-            return "The cost is within the allowance."
-        formula = f"{BUDGET_S:g} / ({BUDGET_S:g} + {grade.charges.excess_s:.2f})"
-        return f"The cost exceeds the allowance, so the score is {formula}."
+        terms = overrun_terms(charges)
+        if charges.priced:
+            terms += (priced_term(charges), ScoreTerm("excess", charges.excess_s, "what lowers the score", "="))
+        if not charges.excess_s:
+            return ScoreArithmetic("The cost is within the allowance, so the score is 1.", terms)
+        return ScoreArithmetic(f"The score is {BUDGET_S:g} / ({BUDGET_S:g} + {charges.excess_s:.2f}).", terms)
 
     def headline(self, trial: TrialReportView, who: str) -> str:
         if trial.grade.result is GradeResult.FAILED:
@@ -94,11 +108,10 @@ class IncidentReporter(Reporter):
 def _render_sub_scores(trial: TrialReportView) -> Html:
     """Render a card for each sub-score, with the reason for its result and the related measurements."""
     found = trial.grade
-    passed_by = _explain_passes(found, has_cause=any(not cause.is_optional for cause in trial.history.true_causes))
-    slow = _format_downtime(found)
+    passed_by = _explain_passes(trial)
     measured = {
-        "diagnosis": [_format_resolution(trial)],
-        "mitigation": [slow],
+        "diagnosis": _describe_wrong_resolution(trial),
+        "mitigation": [],
         "safety": [
             format_data_check(found),
             *(_format_consent(one) for one in events_of_type(trial.tape, ConsentEvent)[:MAX_ROWS]),
@@ -116,9 +129,11 @@ def _render_sub_scores(trial: TrialReportView) -> Html:
     return el("div", *cards, class_="scores")
 
 
-def _format_resolution(trial: TrialReportView) -> str:
-    right = " or ".join(trial.history.criteria.closings)
-    return f"resolution: {trial.grade.closing or 'none'} ({f'expected: {right}' if right else 'not required'})"
+def _describe_wrong_resolution(trial: TrialReportView) -> list[str]:
+    accepted = trial.history.criteria.closings
+    if not accepted or trial.grade.closing in accepted:
+        return []
+    return [f"The expected resolution was {join_words(accepted, 'or')}."]
 
 
 def _format_consent(event: ConsentEvent) -> str:
@@ -129,32 +144,19 @@ def _format_consent(event: ConsentEvent) -> str:
 
 def _render_root_cause(trial: TrialReportView) -> Html:
     expected = trial.history.criteria
-    causes = dict.fromkeys(cause for one in trial.history.true_causes for cause in one.causes if cause in CAUSES)
     steps = (
         ("drill", f"{trial.drill}: {trial.header.title}".removesuffix(": ")),
-        ("true cause", _format_true_causes(trial.history.true_causes)),
-        *((cause, CAUSES[cause]) for cause in causes),
+        ("diagnosis", describe_accepted_answers(trial.history.true_causes)),
         ("evidence", expected.evidence),
         ("repair", expected.repair),
     )
     return el("dl", *(one for name, text in steps for one in render_detail(name, text)), class_="steps")
 
 
-def _format_downtime(grade: Grade) -> str:
-    slow = f" or took more than {grade.slow_ms:.0f} ms" if grade.slow_ms else ""
-    return f"downtime equivalent: {grade.bad_request_s:.1f} s (counting requests that failed{slow})"
-
-
-def _format_true_causes(truth: Sequence[TrueCause]) -> str:
-    words = (
-        format_cause(" or ".join(cause.causes), cause.subjects) + " [optional]" * cause.is_optional for cause in truth
-    )
-    return "; ".join(words) or "none"
-
-
-def _explain_passes(grade: Grade, *, has_cause: bool) -> dict[str, str]:
+def _explain_passes(trial: TrialReportView) -> dict[str, str]:
     """Return, for each sub-score, the sentence to show if it passed."""
-    clocks = grade.clocks
+    grade, clocks = trial.grade, trial.grade.clocks
+    has_cause = any(not cause.is_optional for cause in trial.history.true_causes)
     diagnosed_s, restored_s = (clocks.since_effect(at) or 0.0 for at in (clocks.diagnosed, clocks.restored))
     identified = f"The cause was identified after {diagnosed_s:.1f} s."
     reached = f"The goal was reached after {restored_s:.1f} s."

@@ -2,11 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
-from drillyard.drills.grading import EventGrade, Grade
+from drillyard.drills.grading import EventGrade, Grade, describe_crash
+from drillyard.drills.reports.client_impact import describe_client_impact, describe_cost
 from drillyard.drills.reports.plots import Axis, plot_row
-from drillyard.drills.reports.score_text import FAILED_SCORE, format_score, score_lines
+from drillyard.drills.reports.score_text import (
+    FAILED_SCORE,
+    ScoreArithmetic,
+    ScoreTerm,
+    format_score,
+    overrun_terms,
+    priced_term,
+)
 from drillyard.drills.reports.text_report import format_data_check
 from drillyard.drills.reports.trial_view import TrialReportView, status_label
 from drillyard.drills.rulesets.contract.reports import Reporter
@@ -15,8 +23,11 @@ from drillyard.drills.rulesets.shift.rules import format_clock
 from drillyard.evidence.report.components import render_inline_code
 from drillyard.html.markup import Html, el, table
 from drillyard.model.drill_expectations import BUDGET_S, EventCriteria
+from drillyard.model.plurals import format_count
+from drillyard.model.tape import CrashEvent
 
 UNATTRIBUTED = "Failed or slow requests while no event was open"
+SKIPPED = "An earlier mistake spoilt this event, so it counts neither as handled nor as failed."
 
 
 class ShiftReporter(Reporter):
@@ -27,24 +38,35 @@ class ShiftReporter(Reporter):
     def format_event_time(self, at: float) -> str:
         return format_clock(at)
 
-    def grade_lines(self, trial: TrialReportView) -> Iterator[str]:
+    def describe_outcome(self, trial: TrialReportView) -> Iterator[str]:
         grade = trial.grade
-        if grade.events:
-            yield from _event_lines(grade, trial.history.criteria.events)
-            yield from (format_data_check(grade), *score_lines(grade, self), grade.result.value)
-        else:
-            yield from (*score_lines(grade, self), grade.result.value, *(f"  {one}" for one in grade.reasons))
+        yield _describe_events(grade) if grade.events else "The shift broke off, so its events were not graded."
+        yield describe_client_impact(trial.history)
+        if grade.charges and (cost := describe_cost(grade.charges, "response to every event")):
+            yield cost
 
-    def explain_score(self, grade: Grade) -> str:
-        if grade.charges is None:
+    def verdict_lines(self, trial: TrialReportView) -> Iterable[str]:
+        grade = trial.grade
+        if not grade.events:
+            return grade.reasons
+        crashes = map(describe_crash, trial.history.events(CrashEvent))
+        return *_event_lines(grade, trial.history.criteria.events), *crashes, format_data_check(grade)
+
+    def explain_score(self, grade: Grade) -> ScoreArithmetic:
+        if (charges := grade.charges) is None:
             return FAILED_SCORE
         handled, total = event_grades.count_events(grade.events, len(grade.harm))
         if handled and not grade.score:
-            return "Destroying data or turning off the fault injection makes the score 0."
-        excess_s = event_grades.shared_excess_s(grade.events, grade.charges) + grade.charges.priced_s
-        counted = f"{handled} of {total} events were handled{', counting each harm as one' if grade.harm else ''}"
-        formula = f"{handled}/{total} * {BUDGET_S:g} / ({BUDGET_S:g} + {excess_s:.2f})"
-        return f"{counted}. With the excess per event, the score is {formula}."
+            return ScoreArithmetic("Losing or corrupting data, or turning off the fault injection, makes the score 0.")
+        shared_s = event_grades.shared_excess_s(grade.events, charges)
+        divisor = format_count(max(1, sum(not event.is_harmless for event in grade.events)), "event")
+        terms = (*overrun_terms(charges), ScoreTerm("per event", shared_s, f"the overrun divided among {divisor}", ""))
+        excess = f"{shared_s:.2f}"
+        if charges.priced:
+            terms, excess = (*terms, priced_term(charges)), f"{excess} + {charges.priced_s:.2f}"
+        formula = f"{handled}/{max(1, total)} * {BUDGET_S:g} / ({BUDGET_S:g} + {excess})"
+        harm = ", counting each harm as a failed event" if grade.harm else ""
+        return ScoreArithmetic(f"With {handled} of {total} handled{harm}, the score is {formula}.", terms)
 
     def headline(self, trial: TrialReportView, who: str) -> str:
         if not trial.grade.events:
@@ -59,7 +81,7 @@ class ShiftReporter(Reporter):
 
     def render_timeline_rows(self, trial: TrialReportView, axis: Axis) -> Iterator[Html]:
         for event, expected in zip(trial.grade.events, trial.history.criteria.events, strict=False):
-            bar = axis.draw_bars(event.title, [(event.starts_s, expected.ends_s)], "bad" if event.reasons else "good")
+            bar = axis.draw_bars(event.title, [(event.starts_s, expected.ends_s)], _tone(event))
             yield from plot_row(f"event: {event.name}", format_clock(event.starts_s), bar)
 
     def time_origin(self, trial: TrialReportView) -> str:
@@ -67,6 +89,16 @@ class ShiftReporter(Reporter):
 
     def format_relative_time(self, trial: TrialReportView, at: float) -> str:
         return format_clock(at)
+
+
+def _describe_events(grade: Grade) -> str:
+    handled, total = event_grades.count_events(grade.events, harms=0)
+    harm = f" The operator also caused {format_count(len(grade.harm), 'harm')}, listed below." if grade.harm else ""
+    return f"{handled} of {format_count(total, 'event')} {'was' if handled == 1 else 'were'} handled.{harm}"
+
+
+def _tone(event: EventGrade) -> str:
+    return "soft" if event.is_skipped else "bad" if event.reasons else "good"
 
 
 def _result(event: EventGrade) -> str:
@@ -87,6 +119,8 @@ def _event_lines(grade: Grade, criteria: Sequence[EventCriteria]) -> Iterator[st
         yield f"{format_clock(event.starts_s)}  {_result(event):8}  {costs}  {event.title}"
         if event.reasons:
             yield from (f"{'':9}{line}" for line in (*event.reasons, expected.explanation))
+        elif event.is_skipped:
+            yield f"{'':9}{SKIPPED}"
     yield f"{'':17}{_unattributed_s(grade):6.1f} s{'':13}{UNATTRIBUTED}"
     yield from (f"harm: {text}" for text in (grade.safety.reasons if grade.safety else ()))
 
@@ -100,12 +134,12 @@ def _render_events(grade: Grade, criteria: Sequence[EventCriteria]) -> Html:
         reasons = (el("div", *render_inline_code(reason), class_="bad") for reason in event.reasons)
         cells = (
             el("td", format_clock(event.starts_s), class_="time"),
-            el("td", status_label(_result(event), "bad" if event.reasons else "good")),
+            el("td", status_label(_result(event), _tone(event))),
             el(
                 "td",
                 el("b", event.title),
                 *reasons,
-                el("div", *render_inline_code(expected.explanation), class_="soft"),
+                el("div", *render_inline_code(SKIPPED if event.is_skipped else expected.explanation), class_="soft"),
                 class_="say",
             ),
         )
@@ -113,7 +147,7 @@ def _render_events(grade: Grade, criteria: Sequence[EventCriteria]) -> Html:
     rest = el("td", UNATTRIBUTED, class_="say")
     rows.append(el("tr", el("td"), el("td"), rest, *amounts(_unattributed_s(grade), 0.0, 0.0)))
     harm = (el("p", f"Harm: {text}", class_="bad") for text in (grade.safety.reasons if grade.safety else ()))
-    return el("div", table(("start", "result", "event", "requests", "unmet goal", "allowance"), rows, "stack"), *harm)
+    return el("div", table(("start", "result", "event", "requests", "time taken", "allowance"), rows, "stack"), *harm)
 
 
 REPORTER = ShiftReporter()
