@@ -82,7 +82,9 @@ def test_a_bad_setting_is_found_by_comparing_members_on_a_phone(practise):
     assert "You passed the drill bad-config" in report
     assert "1 hint used" in report
     frame = "document.querySelector('iframe').contentDocument"
-    page.browser.evaluate(f"{frame}.querySelector('a[href$=runbook]').click()")
+    link = f"{frame}.querySelector('a[href=\"about:srcdoc#runbook\"]')"
+    page.wait(f"!!{link}")  # the dashboard adjusts the link once the frame has loaded
+    page.browser.evaluate(f"{link}.click()")
     page.wait(f"{frame}.querySelector(':target')?.innerText.startsWith('# A store fails to restart') && scrollY > 0")
 
 
