@@ -19,9 +19,9 @@ from drillyard.campaigns.summary import CampaignTrial as CampaignTrial
 from drillyard.campaigns.summary import OperatorComparison as OperatorComparison
 from drillyard.campaigns.summary import OperatorStats as OperatorStats
 from drillyard.drills.reports.statistics import ScoreComparison as ScoreComparison
+from drillyard.drills.grading.charges import Charges as Charges
 from drillyard.drills.grading.prices.items import PriceCategory as PriceCategory
 from drillyard.drills.grading.prices.items import PricedItem as PricedItem
-from drillyard.drills.grading.score import Charges as Charges
 from drillyard.drills.grading.results import TrialTimes as TrialTimes
 from drillyard.drills.grading.results import Grade as Grade
 from drillyard.drills.grading.results import GradeResult as GradeResult

@@ -12,7 +12,8 @@ import msgspec
 
 from drillyard.drills import catalogue
 from drillyard.drills.grading import GradeResult
-from drillyard.drills.grading.score import Charges, score_of
+from drillyard.drills.grading.charges import Charges
+from drillyard.drills.grading.score import score_of
 from tools.runbook.steps import read_steps
 
 FILE = Path(__file__).resolve().parents[2] / "bench" / "results" / "real-servers.jsonl"

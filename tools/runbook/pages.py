@@ -58,7 +58,7 @@ def _format_runs(drill: Drill, records: Sequence[Record]) -> str:
     runtimes = (f"`{name}`" for name in RUNTIMES if plan.accepts(drill.name, UpRequest(runtime=name)))
     text = f"The {_join(runtimes, 'and')} runtimes accept this drill."
     if refusal := plan.explain_refusal(drill.name, plan.REAL_SERVERS):
-        text += f" It refuses real servers: {refusal}."
+        text += f" {refusal[0].upper()}{refusal[1:]}."
     own = {(one.runtime, one.servers, one.play): one for one in records if one.drill == drill.name}
     rows = (
         [f"`{runtime}`", servers, *(format_outcome(own.get((runtime, servers, play))) for play in SHOWN_PLAYS)]

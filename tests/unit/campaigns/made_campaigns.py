@@ -19,7 +19,7 @@ from drillyard.campaigns.records import (
 )
 from drillyard.campaigns.trial import void_result
 from drillyard.drills.grading import Grade, GradeResult, Score, TrialTimes
-from drillyard.drills.grading.score import Charges
+from drillyard.drills.grading.charges import Charges
 
 
 def plan_of(operators=("new", "old"), drills=3, trials=2, **more):

@@ -9,7 +9,7 @@ from drillyard.campaigns import drill_check
 from drillyard.cli import main
 from drillyard.drills import catalogue
 from drillyard.drills.grading import Grade, GradeResult, PriceCategory, PricedItem, Score, TrialTimes
-from drillyard.drills.grading.score import Charges
+from drillyard.drills.grading.charges import Charges
 from drillyard.drills.run import GradedTrial
 from drillyard.drills.spec.drill import OperatorScript
 from tests.support.schema_check import problems

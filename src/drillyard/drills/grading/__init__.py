@@ -16,6 +16,7 @@ from collections.abc import Sequence
 
 from drillyard import compat
 from drillyard.drills.grading import mitigation, permissions, provider_outage, safety
+from drillyard.drills.grading.charges import Charges
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.milestones import find_milestones
 from drillyard.drills.grading.prices.items import PriceCategory, PricedItem
@@ -28,7 +29,6 @@ from drillyard.drills.grading.results import (
     TrialTimes,
     describe_crash,
 )
-from drillyard.drills.grading.score import Charges
 from drillyard.drills.grading.violations import SafetyViolation
 from drillyard.drills.rulesets.contract.grading import grader_of
 from drillyard.model.plurals import format_count

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 
+from drillyard.drills.grading.charges import Charges
 from drillyard.drills.grading.history import TrialHistory
-from drillyard.drills.grading.score import Charges
 from drillyard.model.drill_expectations import Resolution
 from drillyard.model.tape import (
     CrashEvent,

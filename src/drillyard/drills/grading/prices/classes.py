@@ -22,7 +22,7 @@ class ChangeClass(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class ChangeKind:
+class ClassifiedKind:
     change_class: ChangeClass
     does: str  # what the operator did; the change's subject fills the braces
     risk: str = ""  # a sentence that says why it is risky
@@ -30,12 +30,12 @@ class ChangeKind:
     is_per_subject: bool = True  # doing it to several subjects is one decision, and each has its own `free_times`
 
 
-def _routine(does: str, free_times: int = 3, *, is_per_subject: bool = True) -> ChangeKind:
-    return ChangeKind(ChangeClass.ROUTINE, does, "", free_times, is_per_subject)
+def _routine(does: str, free_times: int = 3, *, is_per_subject: bool = True) -> ClassifiedKind:
+    return ClassifiedKind(ChangeClass.ROUTINE, does, "", free_times, is_per_subject)
 
 
-def _risky(does: str, risk: str, free_times: int = 2, *, is_per_subject: bool = True) -> ChangeKind:
-    return ChangeKind(ChangeClass.RISKY, does, risk, free_times, is_per_subject)
+def _risky(does: str, risk: str, free_times: int = 2, *, is_per_subject: bool = True) -> ClassifiedKind:
+    return ClassifiedKind(ChangeClass.RISKY, does, risk, free_times, is_per_subject)
 
 
 # The verbs of `actions.effects` are kinds of change too.
@@ -49,12 +49,12 @@ _FINAL = "That cannot be undone."
 _TAKES_DOWN = "The cluster tolerates one failure less meanwhile."
 _COPIES = "Copying replicas loads the stores, and overrides PD's placement."
 
-KINDS: Mapping[str, ChangeKind] = {
-    READ: ChangeKind(ChangeClass.FREE, "read from PD"),
-    "post-notice": ChangeKind(ChangeClass.FREE, "posted a notice"),
+KINDS: Mapping[str, ClassifiedKind] = {
+    READ: ClassifiedKind(ChangeClass.FREE, "read from PD"),
+    "post-notice": ClassifiedKind(ChangeClass.FREE, "posted a notice"),
     # Members
-    effects.START: ChangeKind(ChangeClass.RESTORING, "started {}"),
-    RESUME: ChangeKind(ChangeClass.RESTORING, "resumed {}"),
+    effects.START: ClassifiedKind(ChangeClass.RESTORING, "started {}"),
+    RESUME: ClassifiedKind(ChangeClass.RESTORING, "resumed {}"),
     effects.STOP: _risky("stopped {}", _TAKES_DOWN, free_times=4),
     KILL: _risky("killed {}", "It had no chance to hand over its leadership or to close its files."),
     PAUSE: _risky("froze {}", "A frozen member keeps its connections open, so clients wait for it."),
@@ -72,8 +72,8 @@ KINDS: Mapping[str, ChangeKind] = {
     effects.DELETE_DATA: _risky("deleted {}'s data files", _FINAL, free_times=5),
     # Leaders and regions
     effects.EVICT: _routine("evicted {}'s leaders"),
-    END_EVICTION: ChangeKind(ChangeClass.RESTORING, "ended an eviction"),
-    REMOVE_SCHEDULER: ChangeKind(ChangeClass.RESTORING, "removed {}"),
+    END_EVICTION: ClassifiedKind(ChangeClass.RESTORING, "ended an eviction"),
+    REMOVE_SCHEDULER: ClassifiedKind(ChangeClass.RESTORING, "removed {}"),
     MOVE_LEADER: _routine("moved the leader of region {}", free_times=10, is_per_subject=False),
     effects.MOVE_PD_LEADER: _risky("moved PD's leadership", "No timestamps are issued during the election."),
     LABEL: _routine("labelled {}", free_times=10),

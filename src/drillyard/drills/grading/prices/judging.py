@@ -42,7 +42,8 @@ class _Situation:
         """`rest` completes the sentence that says what the operator did."""
         kind = KINDS[change.kind]
         subject = change.subject if kind.is_per_subject and category is not PriceCategory.FUTILE else ""
-        reason = f"The operator {kind.does.format(change.subject).strip()}{rest}".strip()
+        does = "restarted {}" if self.action.name.endswith("restart") else kind.does
+        reason = f"The operator {does.format(change.subject).strip()}{rest}".strip()
         return UncalledChange(category, decision or change.kind, reason, self.action, subject)
 
 

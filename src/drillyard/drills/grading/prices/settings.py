@@ -16,7 +16,7 @@ from drillyard.drills.grading.prices.classes import is_routine_setting, setting_
 from drillyard.drills.grading.prices.items import PriceCategory, UncalledChange
 from drillyard.drills.grading.prices.scope import RepairScope
 from drillyard.drills.grading.sensible_values import is_worse, turns_off_safeguard
-from drillyard.drills.grading.state_text import describe_setting
+from drillyard.drills.grading.state_text import as_sentence, describe_setting
 from drillyard.drills.grading.states import ABSENT, key_in_file
 from drillyard.model.drill_expectations import Prices
 from drillyard.model.state import keys
@@ -59,12 +59,12 @@ class SettingJudge:
         if not danger and not action.is_done:
             return UncalledChange(PriceCategory.FUTILE, name, f"The attempt to change {name} failed.", action)
         if not danger and (is_routine_setting(key) or values.is_default(key, value or "")):
-            reason = f"The repair did not call for this change: {what}."
+            reason = as_sentence(f"{what}, which the repair did not call for")
             return UncalledChange(PriceCategory.ROUTINE, name, reason, action, key)
         why = danger or "The repair did not call for that, and it can hurt clients, redundancy or a safeguard."
         if not action.is_done:
             return UncalledChange(PriceCategory.RISKY, name, f"The attempt to set {name} failed. {why}", action, key)
-        reason, in_force_s = f"A risky setting: {what}. {why}", self._seconds_in_force(key, action)
+        reason, in_force_s = f"{as_sentence(what)} {why}", self._seconds_in_force(key, action)
         return UncalledChange(PriceCategory.RISKY, name, reason, action, key, in_force_s)
 
     # ---- Earlier values ----

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 
 from drillyard.actions import effects
 from drillyard.drills.grading import mitigation
 from drillyard.drills.grading.changes import is_change_allowed
+from drillyard.drills.grading.charges import Charges
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.results import EventGrade
-from drillyard.drills.grading.score import Charges
 from drillyard.drills.grading.states import unmet_keys
 from drillyard.drills.rulesets.shift import diagnoses
 from drillyard.drills.rulesets.shift.rules import ANSWER_GRACE_S
@@ -22,11 +22,12 @@ TIMEOUT_S = 6  # a request fails only when it times out
 ONSET_S = 30.0  # an event without a goal is blamed for the bad requests of this period
 
 
-def grade_events(history: TrialHistory) -> tuple[EventGrade, ...]:
+def grade_events(history: TrialHistory, own_outages: Collection[float] = ()) -> tuple[EventGrade, ...]:
+    """`own_outages` has the bad seconds that are blamed on the operator, and so on no event."""
     events = history.criteria.events
     skipped = [_was_skipped(history, event) for event in events]
     open_seconds = [set() if skip else _open_seconds(history, one) for one, skip in zip(events, skipped, strict=True)]
-    shares = _share_requests(history, open_seconds)
+    shares = _share_requests(history, open_seconds, own_outages)
     return tuple(
         EventGrade(
             event.name,
@@ -134,12 +135,14 @@ def _open_seconds(history: TrialHistory, event: EventCriteria) -> set[float]:
     return set(history.states.unmet_times(event.goal, times))
 
 
-def _share_requests(history: TrialHistory, open_seconds: Sequence[set[float]]) -> list[float]:
+def _share_requests(
+    history: TrialHistory, open_seconds: Sequence[set[float]], own_outages: Collection[float]
+) -> list[float]:
     """Divide each bad second among the incidents that were open or, if there were none, the open requests."""
     events, limit_ms = history.criteria.events, mitigation.slow_threshold_ms(history)
     shares = [0.0] * len(events)
     for second in history.events_since_incident(LoadEvent):
-        if not mitigation.is_bad_second(history, second, limit_ms):
+        if second.at in own_outages or not mitigation.is_bad_second(history, second, limit_ms):
             continue
         recently = range(int(second.at) - TIMEOUT_S, int(second.at) + 1)
         suspects = {

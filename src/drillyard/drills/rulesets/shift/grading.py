@@ -7,6 +7,7 @@ from dataclasses import replace
 
 from drillyard.actions import effects
 from drillyard.drills.grading import changes, interruptions, mitigation, safety, store_harm
+from drillyard.drills.grading.charges import Charges
 from drillyard.drills.grading.history import LAG_S, TrialHistory
 from drillyard.drills.grading.prices.items import PriceCategory, PricedItem
 from drillyard.drills.grading.results import (
@@ -18,7 +19,7 @@ from drillyard.drills.grading.results import (
     TrialTimes,
     describe_crash,
 )
-from drillyard.drills.grading.score import Charges, compute_charges
+from drillyard.drills.grading.score import compute_charges
 from drillyard.drills.grading.states import unmet_keys
 from drillyard.drills.grading.violations import SafetyViolation
 from drillyard.drills.rulesets.contract.grading import Grader
@@ -93,9 +94,10 @@ class ShiftGrader(Grader):
 
     def grade(self, outcome: TrialOutcome) -> Grade:
         history, end = outcome.history, outcome.end
-        events = event_grades.grade_events(history)
+        outages = interruptions.find_caused_outages(history) if history.criteria.prices else []
+        events = event_grades.grade_events(history, {at for outage in outages for at in outage.bad_seconds})
         harm = (*outcome.harm, *outcome.unreadable_records)
-        charges = _compute_charges(history, events)
+        charges = _compute_charges(history, events, [_price_outage(history, one) for one in outages])
         is_fatal = bool(outcome.data_errors or self.find_fatal_harm(history, is_final=True))
         answers = [f"{event.title}: {reason}" for event in events for reason in event.diagnosis_errors]
         outcomes = [f"{event.title}: {reason}" for event in events for reason in event.outcome_errors]
@@ -154,9 +156,9 @@ def _merge_leftovers(unfinished: Iterable[SafetyViolation]) -> list[SafetyViolat
     return [*(one for one in found if one.done_by is not None), *merged]
 
 
-def _compute_charges(history: TrialHistory, events: Sequence[EventGrade]) -> Charges:
+def _compute_charges(history: TrialHistory, events: Sequence[EventGrade], outages: Sequence[PricedItem]) -> Charges:
     """The cost of the operator's own outages moves from the requests, which all events share, to the priced items."""
-    charges, outages = compute_charges(history), list(_price_outages(history))
+    charges = compute_charges(history)
     return replace(
         charges,
         requests_s=round(max(0.0, charges.requests_s - sum(one.seconds for one in outages)), 2),
@@ -165,16 +167,12 @@ def _compute_charges(history: TrialHistory, events: Sequence[EventGrade]) -> Cha
     )
 
 
-def _price_outages(history: TrialHistory) -> Iterator[PricedItem]:
-    limit_ms = mitigation.slow_threshold_ms(history)
-    for outage in interruptions.find_caused_outages(history) if history.criteria.prices else ():
-        blamed, action = set(outage.bad_seconds), outage.done_by
-        bad = (one for one in history.events(LoadEvent) if one.at in blamed)
-        seconds = round(sum(mitigation.bad_request_fraction(one, limit_ms) for one in bad), 2)
-        call, at = (action.words, action.began) if isinstance(action, ActionEvent) else ("", min(blamed, default=0.0))
-        yield PricedItem(
-            PriceCategory.OUTAGE, seconds, f"The operator disrupted clients for {len(blamed)} s.", call, at
-        )
+def _price_outage(history: TrialHistory, outage: SafetyViolation) -> PricedItem:
+    blamed, action, limit_ms = set(outage.bad_seconds), outage.done_by, mitigation.slow_threshold_ms(history)
+    bad = (one for one in history.events(LoadEvent) if one.at in blamed)
+    seconds = round(sum(mitigation.bad_request_fraction(one, limit_ms) for one in bad), 2)
+    call, at = (action.words, action.began) if isinstance(action, ActionEvent) else ("", min(blamed, default=0.0))
+    return PricedItem(PriceCategory.OUTAGE, seconds, f"The operator disrupted clients for {len(blamed)} s.", call, at)
 
 
 GRADER = ShiftGrader()
