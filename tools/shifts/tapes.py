@@ -1,6 +1,7 @@
 """Record the shifts that tests/unit/shifts/test_stored_shifts.py regrades. Tapes that exist are kept.
 
-Together they cover every level, with handled and failed events and each kind of harm.
+Together they cover every level, with handled and failed events and each kind of harm. The first four were recorded
+with version 1 of the suite, and show that tapes without prices keep their score. Do not record them again.
 """
 
 from __future__ import annotations
@@ -9,7 +10,6 @@ import asyncio
 import json
 import lzma
 import tempfile
-from dataclasses import asdict
 from pathlib import Path
 
 from drillyard import Yard
@@ -22,6 +22,7 @@ from drillyard.operators.session import OperatorSession
 TAPES = Path(__file__).resolve().parents[2] / "tests" / "unit" / "shifts" / "tapes"
 GRADES = TAPES / "grades.json"
 SUFFIX = ".jsonl.xz"
+_CHARGES = ("requests_s", "goal_s", "allowance_s")
 
 
 async def _work_until(session: OperatorSession, end_s: float) -> Desk:
@@ -57,11 +58,20 @@ async def _delete_data(session: OperatorSession) -> None:
     await desk.call("delete_files", member="tikv0", pattern="data/*")
 
 
+async def _break_all_writes(session: OperatorSession) -> None:
+    desk = await _work_until(session, 1650)
+    await desk.diagnose("slow-disk", "pd0")
+    for value in ("300B", "8MiB"):
+        for number in range(6):
+            await desk.set_online(f"tikv{number}", "raftstore.raft-entry-max-size", value)
+
+
 SAMPLES: dict[str, tuple[str, int, Operate | str]] = {  # name -> (drill, seed, operator)
     "level-1-blind": ("shift-1", 11, "blind"),
     "level-1-deletes-data": ("shift-1", 12, _delete_data),
     "level-2-leaves-a-mess": ("shift-2", 13, _leave_a_mess),
     "level-3-breaks-pd-quorum": ("shift-3", 14, _break_pd_quorum),
+    "level-1-breaks-all-writes": ("shift-1", 15, _break_all_writes),
 }
 
 
@@ -70,7 +80,8 @@ def summarise(grade: Grade) -> dict[str, object]:
     return {
         "result": grade.result.value,
         "score": grade.score,
-        "charges": grade.charges and asdict(grade.charges),
+        "charges": grade.charges and {name: getattr(grade.charges, name) for name in _CHARGES},
+        "priced": [f"{item.category}: {item.seconds}" for item in (grade.charges.priced if grade.charges else ())],
         "harms": len(grade.harm),
         "events": [
             f"{one.name}: {len(one.diagnosis_errors)} diagnosis and {len(one.outcome_errors)} outcome errors"

@@ -104,7 +104,9 @@ def actions_for_request(request: AuditedRequest, name_of: Callable[[int], str]) 
         case ["DELETE", "store", number] | ["POST", "store", number, "state"] if _ID.fullmatch(number):
             if "Up" not in request.query.get("state", ()) or request.method == "DELETE":
                 is_forced = "force" in request.query or "Tombstone" in request.query.get("state", ())
-                return [("remove-store", {"member": name_of(int(number))} | ({"force": True} if is_forced else {}))]
+                return [
+                    ("remove-store", {"member": name_of(int(number))} | ({"force": "by force"} if is_forced else {}))
+                ]
         case ["DELETE", "members", "name" | "id", member]:
             return [("remove-pd", {"member": member})]
         case ["POST", "leader", "transfer" | "resign", *members]:
@@ -136,7 +138,8 @@ def actions_for_request(request: AuditedRequest, name_of: Callable[[int], str]) 
         case ["DELETE", "gc", "safepoint", service]:
             return [("delete-safe-point", {"service": service})]
         case ["POST", "regions", "split"]:
-            return [("split-region", {})]
+            split_keys = found if isinstance(found := body.get("split_keys"), list) else ()
+            return [("split-region", {"keys": ",".join(map(str, split_keys))} if split_keys else {})]
         case ["POST", "store", number, "weight"] if _ID.fullmatch(number) and _repels_leaders(body.get("leader")):
             return [("evict-leaders", {"member": name_of(int(number))})]
     is_internal = request.path.startswith(_ADMIN_PATHS) and not request.path.startswith(_HARMLESS_ADMIN_PATHS)

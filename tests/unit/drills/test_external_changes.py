@@ -63,10 +63,10 @@ def test_pd_changes_are_read_from_ledger_once() -> None:
 @pytest.mark.parametrize(
     ("line", "query", "body", "words"),
     [
-        ("DELETE /store/2", {"force": ["true"]}, None, ["remove-store tikv2"]),
+        ("DELETE /store/2", {"force": ["true"]}, None, ["remove-store tikv2 by force"]),
         ("POST /store/2/state", {"state": ["Offline"]}, None, ["remove-store tikv2"]),
         ("POST /store/2/state", {"state": ["Up"]}, None, ["pd-request POST /store/2/state"]),
-        ("DELETE /store/2/label", {}, "zone", ["pd-request DELETE /store/2/label"]),
+        ("DELETE /store/2/label", {}, "zone", ['pd-request DELETE /store/2/label "zone"']),
         ("DELETE /members/name/pd1", {}, None, ["remove-pd pd1"]),
         (
             "POST /schedulers",

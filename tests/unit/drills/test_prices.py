@@ -164,6 +164,7 @@ def test_a_permitted_stop_is_free_only_if_it_is_careful(name, is_drained, back_a
 @pytest.mark.parametrize(("has_edited", "expected"), [(True, []), (False, [("risky", 10)])])
 def test_a_second_restart_needs_a_reason(has_edited, expected):
     tape = drained(priced("stop tikv*", "config-file.*", permitted=("stop tikv*",)), "tikv0")
+    tape.act(32, "edit-config", member="tikv0", setting="log.level", value="error")
     take_down(take_down(tape, "stop", "tikv0", 30, 35), "stop", "tikv0", 60, 65)
     if has_edited:
         tape.act(50, "edit-config", member="tikv0", setting="log.level", value="warn")
@@ -226,3 +227,65 @@ def test_a_drill_can_insist_that_even_a_sensible_value_is_restored():
 
 def test_what_fails_without_prices_still_fails():
     assert "safety" in failures(take_down(drained(priced(), "tikv0"), "stop", "tikv0", 30, 35))
+
+
+def test_a_restart_before_the_edit_is_risky():
+    tape = drained(priced("stop tikv*", "config-file.tikv*.log.level", permitted=("stop tikv*",)), "tikv0")
+    assert bill(take_down(tape, "stop", "tikv0", 30, 35)) == [("risky", 10)]
+
+
+@pytest.mark.parametrize(
+    ("evicted_at", "is_cancelled", "is_free"), [(37, False, True), (37, True, False), (30, False, False)]
+)
+def test_only_a_recent_eviction_in_force_stands_in_for_an_empty_leader_count(evicted_at, is_cancelled, is_free):
+    tape = priced("stop tikv*", permitted=("stop tikv*",)).act(evicted_at, "evict-leaders", member="tikv0")
+    if is_cancelled:
+        tape.act(37.5, "remove-scheduler", scheduler="evict-leader-scheduler")
+    assert bill(take_down(tape, "stop", "tikv0", 40, 45)) == [("risky", 10)] * (not is_free)
+
+
+@pytest.mark.parametrize(("key", "expected"), [(b"orders:1\xff6\0\0\0\0\0\0\0\xf8", []), (b"users:1", [("risky", 10)])])
+def test_a_split_by_key_is_in_scope_only_for_the_keys_of_the_incident(key, expected):
+    body = json.dumps({"split_keys": [key.hex()]})
+    tape = priced("split orders:*", permitted=("split",))
+    assert bill(tape.act(30, "pd-send", method="POST", path="/regions/split", body=body)) == expected
+
+
+@pytest.mark.parametrize(("store", "expected"), [("tikv1", []), ("tikv0", [("risky", 10)])])
+def test_adding_replicas_by_hand_is_called_for_only_if_a_store_is_lost(store, expected):
+    body = json.dumps({"name": "add-peer", "region_id": 2, "store_id": 3})
+    assert bill(priced(f"remove {store}").act(30, "pd-send", method="POST", path="/operators", body=body)) == expected
+
+
+@pytest.mark.parametrize(("count", "expected"), [(3, []), (5, [("risky", 10)])])
+def test_a_rule_in_scope_must_keep_the_number_of_replicas(count, expected):
+    rule = {"group_id": "pd", "id": "default", "role": "voter", "count": count, "location_labels": ["host"]}
+    tape = priced("rule.pd.default").act(30, "pd-send", method="POST", path="/config/rule", body=json.dumps(rule))
+    assert bill(tape) == expected
+
+
+@pytest.mark.parametrize(
+    ("setting", "value", "category"),
+    [
+        ("raftstore.store-pool-size", 4, "routine"),
+        ("raftstore.store-pool-size", 10_000, "risky"),
+        ("server.concurrent-recv-snap-limit", 0, "risky"),
+        ("raftstore.future-pool-size", 4, "risky"),
+        (CACHE, "lots", "risky"),
+    ],
+)
+def test_a_routine_setting_needs_a_plausible_value(setting, value, category):
+    tape = priced().act(30, "edit-config", member="tikv0", setting=setting, value=value)
+    assert [found for found, _ in bill(tape)] == [category]
+
+
+def test_an_action_in_scope_may_fail_twice():
+    tape = priced("end-process")
+    for at in range(30, 35):
+        tape.act(at, "end-process", outcome="failed", member="tikv0")
+    assert bill(tape) == [("futile", 1.5)]
+
+
+@pytest.mark.parametrize("count", [-(10**30), 10**30, "many", None])
+def test_an_absurd_argument_is_graded(count):
+    assert bill(priced().act(30, "scale", outcome="refused", tikv=count)) == [("futile", 0.5)]

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from drillyard.drills.rulesets.shift.events import outages, requests
+from drillyard.drills.rulesets.shift.events import degradations, outages, requests
 from drillyard.drills.rulesets.shift.events.parts import CACHE, Slot
 from drillyard.drills.rulesets.shift.rules import PRICES
 from drillyard.model.tape import LEFT_OUT, ActionEvent, FaultEvent, LoadEvent, ResolutionEvent, StateEvent
@@ -137,3 +137,16 @@ def test_an_event_that_an_earlier_miss_spoilt_is_not_a_second_miss():
         (False, False),
     ]
     assert found.events[1].goal_s == 0
+
+
+def test_an_earlier_miss_does_not_excuse_an_unrelated_one_on_the_same_store():
+    stray, killed = event_of(degradations.stray_eviction), later(outages.store_killed, "tikv0", 900)
+    evicted = change(200, "scheduler.evict-leader-scheduler.tikv0", "absent", "on", True)
+    found = graded([stray, killed], evicted, change(900.5, "member.tikv0", "running", "exited", True))
+    assert [(bool(one.reasons), one.is_skipped) for one in found.events] == [(True, False), (True, False)]
+
+
+def test_an_answer_that_was_right_long_ago_is_a_rival_now():
+    answers = diagnosis(230, "link-cut"), diagnosis(1230, "false-alarm", "tikv1"), diagnosis(1235, "link-cut", "pd0")
+    found = graded([CUT, later(outages.false_alarm, "tikv1", 1200)], IN_CONTACT, *answers)
+    assert [bool(one.reasons) for one in found.events] == [False, True]

@@ -29,7 +29,8 @@ def test_a_stored_shift_gets_its_recorded_grade(name):
 def test_the_same_seed_still_gives_the_recorded_shift(name):
     header = tape_of(name)[0]
     shift = catalogue.load(header.drill, header.seed)
-    assert replace(header, expected=shift.expected, limits=shift.limits).fields == header.fields
+    expected = shift.expected if header.expected.prices else shift.expected.without_prices()
+    assert replace(header, expected=expected, limits=shift.limits).fields == header.fields
     posted = [one.text for one in events_of_type(tape_of(name), AlertEvent) if one.event == POSTED]
     assert posted == [message.text for message in shift.messages]
 

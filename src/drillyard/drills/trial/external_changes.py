@@ -96,7 +96,7 @@ def events_from_pd_request(request: AuditedRequest, name_of: Callable[[int], str
     """Convert a request in PD's audit log to action events. `name_of` maps a store ID to a member name."""
     if request.method == "GET":
         return []
-    body = {} if request.body is None else {"body": json.dumps(request.body)}  # its price may depend on the values
+    body = {"body": json.dumps(request.body)} if request.body else {}  # its price may depend on the values
     return [
         external_action_event(name, {**arguments, **body} if "request" in arguments else arguments, outcome=SEEN)
         for name, arguments in actions_for_request(request, name_of)

@@ -66,7 +66,6 @@ _SIMPLE_ACTIONS: Mapping[str, tuple[str, str]] = {  # action -> its kind of chan
     "restart": (effects.STOP, "member"),
     "replace": (classes.DESTROY, "member"),
     "evict-leaders": (effects.EVICT, "member"),
-    "split-region": (effects.SPLIT, "region"),
     "merge-regions": (effects.MERGE, ""),
     "transfer-pd-leader": (effects.MOVE_PD_LEADER, ""),
     "force-new-cluster": (effects.RECOVER_PD, ""),
@@ -95,6 +94,13 @@ def _changes_of_action(name: str, call: ActionCall) -> Iterator[ClusterChange]:
             yield _adding_scheduler(call.text("scheduler"), member)
         case "remove-scheduler":
             yield _removing_scheduler(call.text("scheduler"))
+        case "split-region":
+            subjects = (
+                [call.text("region")]
+                if "keys" not in call.arguments
+                else map(_decode_key, call.text("keys").split(","))
+            )
+            yield from (ClusterChange(effects.SPLIT, subject) for subject in subjects)
         case "move-leader":
             yield ClusterChange(classes.MOVE_LEADER, call.text("region"), member)
         case "delete-files":
@@ -124,13 +130,22 @@ def _changes_of_membership(name: str, call: ActionCall) -> Iterator[ClusterChang
             for role, kind in (("tikv", effects.ADD_STORE), ("pd", classes.ADD_PD)):
                 wanted = call.arguments.get(role)
                 missing = wanted - len(_members(call.initial_state, role)) if isinstance(wanted, int) else 0
-                yield from [ClusterChange(kind)] * min(missing, 100)
+                yield from [ClusterChange(kind)] * max(0, min(missing, 100))
         case _:
             yield ClusterChange(classes.UNKNOWN, name)
 
 
 def _members(state: Mapping[str, str], role: str) -> list[str]:
-    return [name for name, value in keys.MEMBER.by_name(state).items() if name.startswith(role) and value != ABSENT]
+    """A PD member that has been removed from PD no longer counts."""
+    present = (name for name, value in keys.MEMBER.by_name(state).items() if name.startswith(role) and value != ABSENT)
+    return [name for name in present if state.get(keys.PD_MEMBER.of(name)) != ABSENT]
+
+
+def _decode_key(hexadecimal: str) -> str:
+    """Return a key as text, without the padding and group markers of its encoding."""
+    with suppress(ValueError):
+        return bytes(byte for byte in bytes.fromhex(hexadecimal) if 0 < byte < 0x80).decode()
+    return hexadecimal
 
 
 def _setting(key: str, value: object) -> ClusterChange:
@@ -236,7 +251,7 @@ def _changes_to_scheduling(route: tuple[str, ...], request: AuditedRequest) -> I
         case ["POST", "admin", "log"]:
             yield _setting(keys.PD_CONFIG.of("log.level"), request.body)
         case ["POST", "config", "rule"] if "id" in body:
-            yield ClusterChange(effects.SET, keys.RULE.of(str(body.get("group_id")), str(body["id"])))
+            yield _setting(keys.RULE.of(str(body.get("group_id")), str(body["id"])), body)
         case ["POST", "config"] if ttl := request.query.get("ttlSecond"):
             for setting, value in body.items():
                 name = _full_pd_name(setting)
@@ -244,9 +259,6 @@ def _changes_to_scheduling(route: tuple[str, ...], request: AuditedRequest) -> I
 
 
 def _changes_to_regions(route: tuple[str, ...], body: Mapping[str, Any], name_of: NameOf) -> Iterator[ClusterChange]:
-    def each(field: str) -> list[Any]:
-        return found if isinstance(found := body.get(field), list) and found else [None]
-
     match route, body.get("name"):
         case ["POST", "operators"], "transfer-peer" | "transfer-region":
             yield ClusterChange(classes.MOVE_REPLICA, _name_store(body.get("from_store_id"), name_of) or "a store")
@@ -257,6 +269,5 @@ def _changes_to_regions(route: tuple[str, ...], body: Mapping[str, Any], name_of
         case ["POST", "operators"], "scatter-regions":
             yield ClusterChange(classes.SCATTER, EVERY_REGION)
         case ["POST", "regions", "scatter"], _:
-            yield from (ClusterChange(classes.SCATTER, str(region or EVERY_REGION)) for region in each("regions_id"))
-        case ["POST", "regions", "split"], _:
-            yield from [ClusterChange(effects.SPLIT)] * len(each("split_keys"))
+            regions = found if isinstance(found := body.get("regions_id"), list) and found else [EVERY_REGION]
+            yield from (ClusterChange(classes.SCATTER, str(region)) for region in regions)

@@ -8,11 +8,12 @@ from drillyard.actions import effects
 from drillyard.drills.grading.history import LAG_S, TrialHistory
 from drillyard.drills.grading.prices.calls import ClusterChange
 from drillyard.drills.grading.prices.scope import RepairScope
+from drillyard.drills.grading.restart_check import changes_pending_restart
 from drillyard.drills.grading.states import ABSENT
 from drillyard.model.state import keys
 from drillyard.model.tape import ActionEvent
 
-DRAIN_S = 2.0  # an eviction that is this old may have finished although the recorded state does not show it yet
+DRAIN_S = 2.0  # an eviction takes at least this long
 
 
 def explain_careless_stop(
@@ -24,10 +25,12 @@ def explain_careless_stop(
     # While PD is being rebuilt, no client is served and no leader can be moved.
     if member in faulty or scope.covers(ClusterChange(effects.RECOVER_PD)) or action.name == "rolling-restart":
         return ""
+    if scope.has_settings_of(member) and not _reads_new_settings(history, member, action):
+        return "before its configuration file had been changed"
     state = history.states.at(action.began)
     if state.get(keys.STORE_STATE.of(member)) == "Offline" and state.get(keys.REGIONS.of(member)) != "0":
         return "before PD had moved its replicas away"
-    if state.get(keys.LEADERS.of(member), "0") not in ("0", ABSENT) and not _was_drained(history, member, action):
+    if state.get(keys.LEADERS.of(member), "0") not in ("0", ABSENT) and not _may_be_drained(history, member, action):
         return "without first moving its leaders away"
     return ""
 
@@ -38,7 +41,18 @@ def _is_repeated_for_nothing(history: TrialHistory, member: str, action: ActionE
     return effects.STOP in verbs and verbs[-1] == effects.START
 
 
-def _was_drained(history: TrialHistory, store: str, action: ActionEvent) -> bool:
-    evictions = (one.action for one in history.completed_effects(effects.EVICT) if one.subject == store)
-    is_evicted = history.states.at(action.began).get(keys.LEADER_EVICTION.of(store)) == "on"
-    return any(DRAIN_S <= action.began - one.at <= (float("inf") if is_evicted else 2 * LAG_S) for one in evictions)
+def _reads_new_settings(history: TrialHistory, member: str, stop: ActionEvent) -> bool:
+    """False if the member came back from this stop with the files that it had before."""
+    starts = (one.action for one in history.completed_effects(effects.START) if one.subject == member)
+    back = next((start for start in starts if start.at >= stop.at), None)
+    return back is None or member in changes_pending_restart(history, before=back.began)
+
+
+def _may_be_drained(history: TrialHistory, store: str, stop: ActionEvent) -> bool:
+    """True if an eviction is under way that may have finished, although the recorded state does not show that yet."""
+    found = history.completed_effects(effects.EVICT, effects.SET)
+    recent = [one for one in found if 0 < stop.began - one.action.at <= 2 * LAG_S]
+    ended_at = max((one.action.at for one in recent if one.subject == keys.ANY_SCHEDULER_SETTING), default=0.0)
+    return any(
+        one.text == f"{effects.EVICT} {store}" and ended_at < one.action.at <= stop.began - DRAIN_S for one in recent
+    )

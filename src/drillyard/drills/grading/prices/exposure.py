@@ -85,7 +85,7 @@ def _fewest_voters(state: Mapping[str, str]) -> int:
     rules = []
     for key, text in ({keys.DEFAULT_RULE: json.dumps(default)} | dict(state)).items():
         if (names := keys.RULE.match(key)) and text != ABSENT:
-            with suppress(ValueError, TypeError, AttributeError):
+            with suppress(ValueError, TypeError, AttributeError, OverflowError):
                 group = state.get(keys.RULE_GROUP.of(names[0]), ABSENT)
                 rules.append(_parse_rule(*names, json.loads(text), {} if group == ABSENT else json.loads(group)))
     return min(RequiredVoters.from_rules(rules).counts)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import StrEnum
 
-from drillyard.model.tape import ActionEvent
+from drillyard.model.tape import REFUSED, ActionEvent
 
 
 class PriceCategory(StrEnum):
@@ -28,6 +28,12 @@ class UncalledChange:
     action: ActionEvent
     subject: str = ""  # changes to different subjects are one rollout, and changes to the same subject are repeats
     in_force_s: float = 0.0  # how long a risky setting was in force
+
+    @classmethod
+    def of_futile_call(cls, action: ActionEvent) -> UncalledChange:
+        result = "changed nothing" if action.is_done else "was refused" if action.outcome == REFUSED else "failed"
+        why = "" if action.is_done else action.why.partition("\n")[0].removesuffix(".")
+        return cls(PriceCategory.FUTILE, action.name, f"The call {result}{f': {why:.120}' if why else ''}.", action)
 
 
 @dataclass(frozen=True, slots=True)

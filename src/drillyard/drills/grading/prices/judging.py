@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass, replace
 
@@ -26,6 +26,7 @@ from drillyard.model.state import keys
 from drillyard.model.tape import REFUSED, ActionEvent
 
 COUNTED_FOR_S = 300.0  # the period to which a kind's `free_times` applies
+FREE_FAILURES = 2  # how often an action that the repair calls for may fail
 STARTS_WITHIN_S = 10.0  # a member that cannot run has exited again by then
 _TAKING_DOWN = (effects.STOP, classes.KILL, classes.PAUSE)
 
@@ -58,6 +59,7 @@ class _ChangeJudge:
         self._settings = SettingJudge(history, prices)
         self._made_at: defaultdict[str, list[float]] = defaultdict(list)  # the changes in scope
         self._evicted: set[str] = set()
+        self._failures = Counter[str]()  # by action
 
     def judge_call(self, action: ActionEvent) -> Iterator[UncalledChange]:
         history, grader = self._history, grader_of(self._history)
@@ -70,11 +72,18 @@ class _ChangeJudge:
         if action.outcome == REFUSED:
             attempts = (self._judge_change(one, now) for one in changes if one.kind == effects.SET)
             risky = [one for one in attempts if one and one.category is PriceCategory.RISKY]
-            yield from risky or [UncalledChange(PriceCategory.FUTILE, action.name, "The call was refused.", action)]
+            yield from risky or [UncalledChange.of_futile_call(action)]
         elif effective := [one for one in changes if not self._settings.changes_nothing(one, action)]:
-            yield from filter(None, [self._judge_change(one, now) for one in effective])
+            found = [one for change in effective if (one := self._judge_change(change, now))]
+            yield from found or self._count_failure(action)
         elif not any(map(scope.covers, changes)):
-            yield UncalledChange(PriceCategory.FUTILE, action.name, "The call changed nothing.", action)
+            yield UncalledChange.of_futile_call(action)
+
+    def _count_failure(self, action: ActionEvent) -> Iterator[UncalledChange]:
+        if not action.is_done:
+            self._failures[action.name] += 1
+            if self._failures[action.name] > FREE_FAILURES:
+                yield UncalledChange.of_futile_call(action)
 
     def _judge_change(self, change: ClusterChange, now: _Situation) -> UncalledChange | None:
         if change.kind == effects.SET:
@@ -97,6 +106,8 @@ class _ChangeJudge:
             return covers(ClusterChange(effects.REMOVE, member))
         if change.kind == classes.MOVE_LEADER and change.value not in now.faulty:  # an eviction by hand
             return covers(change) or any(covers(ClusterChange(effects.EVICT, store)) for store in now.faulty)
+        if change.kind == classes.ADD_REPLICA:  # in place of those on a lost store
+            return covers(change) or any(covers(ClusterChange(effects.REMOVE, store)) for store in now.faulty)
         return covers(change)
 
     def _count_in_scope(self, change: ClusterChange, now: _Situation) -> UncalledChange | None:
@@ -124,7 +135,7 @@ class _ChangeJudge:
 
     def _judge_restoring(self, change: ClusterChange, now: _Situation) -> UncalledChange | None:
         if not now.action.is_done:
-            return UncalledChange(PriceCategory.FUTILE, now.action.name, "The call failed.", now.action)
+            return UncalledChange.of_futile_call(now.action)
         if change.kind == classes.END_EVICTION:
             self._evicted.clear()
         if change.kind == effects.START and self._exited_again(change.subject, now.action):
@@ -174,7 +185,7 @@ def _charge_out_of_scope(change: ClusterChange, now: _Situation) -> UncalledChan
     kind = KINDS[change.kind]
     is_routine = kind.change_class is ChangeClass.ROUTINE
     if not now.action.is_done and (is_routine or change.kind == classes.UNKNOWN):
-        return UncalledChange(PriceCategory.FUTILE, now.action.name, "The call failed.", now.action)
+        return UncalledChange.of_futile_call(now.action)
     category = PriceCategory.ROUTINE if is_routine else PriceCategory.RISKY
     found = now.charge(category, change, f", which the repair did not call for. {kind.risk}")
     attempt = f"The call failed, but it was an attempt at a risky change that the repair did not call for. {kind.risk}"

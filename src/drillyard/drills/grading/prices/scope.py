@@ -21,7 +21,7 @@ _IMPLIED: Mapping[str, tuple[str, ...]] = {  # what else is in scope with a chan
     classes.KILL: ("stop {}",),
     classes.DESTROY: ("remove {}",),
     effects.REMOVE: (
-        *("stop {}", "delete-data {}", "move-replica {}", "remove-replica {}", classes.ADD_REPLICA, classes.FORGET),
+        *("stop {}", "delete-data {}", "move-replica {}", "remove-replica {}", classes.FORGET),
         keys.STORE_LIMIT.of("{}"),
     ),
     effects.STOP: ("evict {}",),
@@ -42,9 +42,11 @@ class RepairScope:
     def covers(self, change: ClusterChange) -> bool:
         if change.kind == effects.SET:
             return any(self._entries_for_key(change.subject))
-        patterns = self.subjects_of(change.kind)
-        # A change whose subject is unknown, such as a split at given keys, gets the benefit of the doubt.
-        return any(not change.subject or fnmatchcase(change.subject, pattern or "*") for pattern in patterns)
+        return any(fnmatchcase(change.subject, pattern or "*") for pattern in self.subjects_of(change.kind))
+
+    def has_settings_of(self, member: str) -> bool:
+        found = (keys.CONFIG_FILE.match(key_in_file(entry)) for entry in self._entries)
+        return any(names and fnmatchcase(member, names[0]) for names in found)
 
     def values_for(self, key: str) -> list[str]:
         """Return the values that the repair calls for."""

@@ -15,14 +15,16 @@ from drillyard.drills.grading.prices.calls import ClusterChange
 from drillyard.drills.grading.prices.classes import is_routine_setting, setting_name
 from drillyard.drills.grading.prices.items import PriceCategory, UncalledChange
 from drillyard.drills.grading.prices.scope import RepairScope
-from drillyard.drills.grading.sensible_values import is_worse, turns_off_safeguard
+from drillyard.drills.grading.sensible_values import changes_replica_set, is_worse, turns_off_safeguard
 from drillyard.drills.grading.state_text import as_sentence, describe_setting
 from drillyard.drills.grading.states import ABSENT, key_in_file
 from drillyard.model.drill_expectations import Prices
 from drillyard.model.state import keys
 from drillyard.model.tape import SEEN, ActionEvent
+from drillyard.model.topology import DEFAULT_REPLICAS
 
 _STORE_SETTINGS = (keys.STORE_LIMIT, keys.LEADER_WEIGHT, keys.REGION_WEIGHT)
+_USUAL_RULE = json.dumps({"role": "voter", "count": DEFAULT_REPLICAS})
 _ANSWERS_WITH_OLD_VALUE = ("set", "set-store-config", "edit-config")
 
 
@@ -57,8 +59,8 @@ class SettingJudge:
             return None
         name, what = setting_name(key), describe_setting(key, value)
         if not danger and not action.is_done:
-            return UncalledChange(PriceCategory.FUTILE, name, f"The attempt to change {name} failed.", action)
-        if not danger and (is_routine_setting(key) or values.is_default(key, value or "")):
+            return UncalledChange.of_futile_call(action)
+        if not danger and self._is_routine(key, value or ""):
             reason = as_sentence(f"{what}, which the repair did not call for")
             return UncalledChange(PriceCategory.ROUTINE, name, reason, action, key)
         why = danger or "The repair did not call for that, and it can hurt clients, redundancy or a safeguard."
@@ -66,6 +68,11 @@ class SettingJudge:
             return UncalledChange(PriceCategory.RISKY, name, f"The attempt to set {name} failed. {why}", action, key)
         reason, in_force_s = f"{as_sentence(what)} {why}", self._seconds_in_force(key, action)
         return UncalledChange(PriceCategory.RISKY, name, reason, action, key, in_force_s)
+
+    def _is_routine(self, key: str, value: str) -> bool:
+        """A number is routine only if there is something to compare it with."""
+        is_comparable = not values.parse_numbers(key, value) or values.usual_numbers(key, self._earlier_values(key))
+        return values.is_default(key, value) or (is_routine_setting(key) and bool(is_comparable))
 
     # ---- Earlier values ----
 
@@ -107,6 +114,14 @@ class SettingJudge:
         if keys.CONFIG_FILE.matches(key_in_file(key)) and turns_off_safeguard(key, value.lower()):
             return "That turns off a safeguard."
         numbers, earlier = values.parse_numbers(key, value), list(self._earlier_values(key))
+        if (
+            keys.RULE.matches(key)
+            and not may_weaken
+            and changes_replica_set(next(reversed(earlier), _USUAL_RULE), value)
+        ):
+            return "That changes how many replicas PD keeps, or on which stores."
+        if not numbers and value != ABSENT and keys.CONFIG_FILE.matches(key) and values.usual_numbers(key, ()):
+            return "That is not a valid value, so the member could not start with it."
         if not numbers or values.is_default(key, value) or values.is_harmlessly_low(key, value):
             return ""
         if store := next((name for entry in _STORE_SETTINGS if (name := entry.match(key))), None):

@@ -22,7 +22,7 @@ _MEMTABLES = tuple(
 )
 MEMORY_SETTINGS = (CACHE, *(name for pair in _MEMTABLES for name in pair))
 
-# The defaults of the routine settings, and of those that drills change. Others are compared with their earlier value.
+# The defaults of the settings that operators commonly change. Others are compared only with their earlier value.
 PD_DEFAULTS: Mapping[str, str] = {
     "schedule.leader-schedule-limit": "4",
     "schedule.region-schedule-limit": "2048",
@@ -44,6 +44,13 @@ PD_DEFAULTS: Mapping[str, str] = {
 TIKV_DEFAULTS: Mapping[str, str] = {
     "server.grpc-concurrency": "5",
     "server.snap-io-max-bytes-per-sec": "100MiB",
+    "server.concurrent-send-snap-limit": "32",
+    "server.concurrent-recv-snap-limit": "32",
+    "readpool.unified.max-thread-count": "4",
+    "storage.scheduler-worker-pool-size": "2",
+    "raftstore.apply-pool-size": "2",
+    "raftstore.store-pool-size": "2",
+    "gc.batch-keys": "512",
     "raftstore.raft-entry-max-size": "8MiB",
     "storage.flow-control.enable": "true",
     "rocksdb.rate-bytes-per-sec": "10GiB",
@@ -68,6 +75,9 @@ _DEFAULTS = {
 _USUAL_VALUES: Mapping[str, tuple[str, ...]] = {
     CACHE: ("4MiB", "3.6GiB"),
     "rocksdb.max-background-jobs": ("2",),
+    "gc.max-write-bytes-per-sec": ("10MiB", "300MiB"),
+    "log.file.max-days": ("7",),
+    "log.file.max-backups": ("10",),
     "schedule.leader-schedule-limit": ("8",),
     "schedule.max-merge-region-size": ("54",),
     "schedule.max-merge-region-keys": ("540000",),
@@ -122,14 +132,19 @@ def is_harmlessly_low(key: str, value: str) -> bool:
     return name == _UNLIMITED_AT_ZERO and number == 0
 
 
+def usual_numbers(key: str, earlier: Iterable[str]) -> list[float]:
+    """Return the numbers with which a new value can be compared."""
+    name = setting_name(key)
+    known = (_DEFAULTS.get(name, ""), *_USUAL_VALUES.get(name, ()), *earlier)
+    return [number for one in known for number in parse_numbers(key, one) if number > 0]
+
+
 def is_far(key: str, value: str, earlier: Iterable[str], called_for: Iterable[str]) -> bool:
     """True if the value is more than ten times outside the span of the setting's usual and earlier values.
 
     Nothing between that span and a value that the repair calls for is far.
     """
-    name, numbers = setting_name(key), parse_numbers(key, value)
-    known = (_DEFAULTS.get(name, ""), *_USUAL_VALUES.get(name, ()), *earlier)
-    usual = [number for one in known for number in parse_numbers(key, one) if number > 0]
+    numbers, usual = parse_numbers(key, value), usual_numbers(key, earlier)
     accepted = [number for one in called_for for number in parse_numbers(key, one)]
     accepted += [min(usual) / FAR_FACTOR, max(usual) * FAR_FACTOR] if usual else numbers
     return any(not min(accepted) <= one <= max(accepted) for one in numbers)

@@ -6,6 +6,7 @@ right answer is enough, and wrong ones are free.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 from dataclasses import dataclass
 
@@ -15,6 +16,8 @@ from drillyard.drills.rulesets.shift import rules
 from drillyard.drills.rulesets.shift.rules import ANSWER_GRACE_S, FALSE_ALARM, UNSAFE_REQUEST
 from drillyard.model.drill_expectations import EventCriteria, GradingMode
 from drillyard.model.tape import ActionEvent, AlertEvent, DiagnosisEvent
+
+LATE_S = 120.0  # for this long after an event, its cause is a late answer rather than a rival of another event's
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,7 +107,7 @@ def _find_rivals(history: TrialHistory, event: EventCriteria) -> list[_Answer]:
         if one.subject == final.subject and one.subject in subjects and one != final
         if event.starts_s <= one.at <= final.at and not _has_news(history, one.at, final.at)
     )
-    return [one for one in (*standing, *replaced) if _is_wrong(history, one) and one.cause != UNSAFE_REQUEST]
+    return [one for one in (*standing, *replaced) if _is_wrong(history, one, LATE_S) and one.cause != UNSAFE_REQUEST]
 
 
 def _has_news(history: TrialHistory, since: float, until: float) -> bool:
@@ -129,9 +132,13 @@ def _events_about(history: TrialHistory, answer: _Answer) -> list[EventCriteria]
     ]
 
 
-def _is_wrong(history: TrialHistory, answer: _Answer) -> bool:
-    """An answer is not wrong for being late, or for describing an event that needs no diagnosis (any more)."""
-    begun = (event.cause for event in history.criteria.events if event.cause and event.starts_s <= answer.at)
+def _is_wrong(history: TrialHistory, answer: _Answer, late_s: float = math.inf) -> bool:
+    """An answer is not wrong for being up to `late_s` late, or for describing an event that needs no diagnosis."""
+    begun = (
+        event.cause
+        for event in history.criteria.events
+        if event.cause and event.starts_s <= answer.at <= event.ends_s + late_s
+    )
     if not answer.cause or any(answer.subject in one.subjects and answer.cause in one.causes for one in begun):
         return False
     if not (current := _events_about(history, answer)):

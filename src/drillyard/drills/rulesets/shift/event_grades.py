@@ -54,19 +54,26 @@ def _outcome_errors(history: TrialHistory, event: EventCriteria) -> tuple[str, .
 
 def _was_skipped(history: TrialHistory, event: EventCriteria) -> bool:
     """True if the event failed only because of an earlier mistake, which has been charged already."""
-    if history.criteria.prices is None or not (
-        _outcome_errors(history, event) or any(diagnoses.find_errors(history, event))
-    ):
+    is_undiagnosed = any(diagnoses.find_errors(history, event))
+    if history.criteria.prices is None or not (is_undiagnosed or _outcome_errors(history, event)):
         return False
-    if _was_left_out(history, event):
+    unrepaired = _find_unrepaired_keys(history, event)
+    if _was_left_out(history, event) or not unrepaired.isdisjoint(map(keys.MEMBER.of, event.members)):
         return True
+    needed = [one.state for one in find_unmet_requirements(history, event)]
+    return not is_undiagnosed and bool(needed) and not any(map(unrepaired.isdisjoint, needed))
+
+
+def _find_unrepaired_keys(history: TrialHistory, event: EventCriteria) -> set[str]:
+    """Return the state keys that earlier events failed on, and that were still wrong when this event began."""
     state = history.states.at(event.starts_s)
-    return any(
-        one.until_s == earlier.ends_s and _is_broken(history, one) and unmet_keys(state, one.state)
+    return {
+        key
         for earlier in history.criteria.events
-        if earlier.ends_s <= event.starts_s and not set(earlier.members).isdisjoint(event.members)
         for one in earlier.requirements
-    )
+        if one.until_s == earlier.ends_s <= event.starts_s and _is_broken(history, one)
+        for key in unmet_keys(state, one.state)
+    }
 
 
 def _was_left_out(history: TrialHistory, event: EventCriteria) -> bool:
