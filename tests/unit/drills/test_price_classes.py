@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from drillyard.actions.effects import SET, ActionCall
-from drillyard.actions.table import actions
+from drillyard.actions.executor import available_actions
 from drillyard.drills import catalogue
 from drillyard.drills.grading.prices import classes, values
 from drillyard.drills.grading.prices.calls import changes_of
@@ -48,7 +48,7 @@ def has_class(kinds):
     return bool(kinds) and all(kind == SET or kind in classes.KINDS.keys() - {classes.UNKNOWN} for kind in kinds)
 
 
-@pytest.mark.parametrize("name", [one.name for one in actions().values() if one.changes and one.name != "pd-send"])
+@pytest.mark.parametrize("name", [one.name for one in available_actions() if one.changes and one.name != "pd-send"])
 def test_every_action_has_a_class(name):
     assert has_class(kinds_of(name, tikv=2)), "add it to prices/classes.py and prices/calls.py"
 

@@ -12,7 +12,13 @@ from tests.support.graded_tapes import SLOW_DISK, failures, solved
 
 STORES = ("tikv0", "tikv1", "tikv2")
 CACHE, LIMIT = "storage.block-cache.capacity", '{{"add-peer": {}, "remove-peer": 600}}'
-STORE_STATE = {"store.{}.state": "Up", "store.{}.region-weight": "1", "store.{}.labels": "host=a", "leaders.{}": "5"}
+STORE_STATE = {
+    "store.{}.limit": LIMIT.format(15).replace("600", "15"),
+    "store.{}.state": "Up",
+    "store.{}.region-weight": "1",
+    "store.{}.labels": "host=a",
+    "leaders.{}": "5",
+}
 
 
 def priced(*scope, permitted=(), must_restore=(), prices=Prices()):  # noqa: B008
@@ -289,3 +295,10 @@ def test_an_action_in_scope_may_fail_twice():
 @pytest.mark.parametrize("count", [-(10**30), 10**30, "many", None])
 def test_an_absurd_argument_is_graded(count):
     assert bill(priced().act(30, "scale", outcome="refused", tikv=count)) == [("futile", 0.5)]
+
+
+def test_setting_a_store_limit_to_the_value_that_it_has_changes_nothing():
+    tape = solved(replace(SLOW_DISK, allowed=AllowedChanges(scope=("evict tikv1",)), prices=Prices()))
+    tape.act(30, "set-store-limit", member="tikv0", rate=600).act(40, "undo", number=2)
+    assert bill(tape) == [("futile", 0.5)]
+    assert ("risky", 10) in bill(tape.act(30.5, "set-store-limit", member="tikv0", rate=15))

@@ -60,7 +60,7 @@ _SIMPLE_ACTIONS: Mapping[str, tuple[str, str]] = {  # action -> its kind of chan
         for name in (
             *(effects.START, classes.RESUME, effects.STOP, classes.KILL, classes.PAUSE, classes.FORGET, "post-notice"),
             *("end-process", "set-data-dir", "grow-disk", "compact", effects.RUN_GC, effects.REMOVE_REPLICA),
-            *("etcd-compact", "etcd-defragment", "etcd-disarm"),
+            *("etcd-compact", "etcd-defragment", "etcd-disarm", "undo"),
         )
     },
     "restart": (effects.STOP, "member"),

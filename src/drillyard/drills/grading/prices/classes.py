@@ -52,6 +52,7 @@ _COPIES = "Copying replicas loads the stores, and overrides PD's placement."
 KINDS: Mapping[str, ClassifiedKind] = {
     READ: ClassifiedKind(ChangeClass.FREE, "read from PD"),
     "post-notice": ClassifiedKind(ChangeClass.FREE, "posted a notice"),
+    "undo": ClassifiedKind(ChangeClass.RESTORING, "undid a call"),  # the calls that it makes are recorded separately
     # Members
     effects.START: ClassifiedKind(ChangeClass.RESTORING, "started {}"),
     RESUME: ClassifiedKind(ChangeClass.RESTORING, "resumed {}"),

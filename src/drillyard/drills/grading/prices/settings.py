@@ -41,6 +41,11 @@ class SettingJudge:
         if change.kind != effects.SET or change.value is None:
             return False
         key, before = change.subject, self._value_before(change.subject, action)
+        if before is None and keys.STORE_LIMIT.matches(key) and action.is_done:
+            # The tape has a store's limit only once it changes, which it would show unless the change was very brief.
+            setters = (one for one in self._history.completed_effects(effects.SET) if fnmatchcase(key, one.subject))
+            later = (one.action for one in setters if 0 < one.action.at - action.at < LAG_S)
+            return all(_rate_of(other) == _rate_of(action) for other in later)
         is_same = before is not None and values.is_same_value(key, before, change.value)
         return is_same and values.is_same_value(key, change.value, before)
 
@@ -160,3 +165,8 @@ class SettingJudge:
             return 0.0
         ends = (one.at for one in later[1:] if one.key == later[0].key)
         return next(ends, history.tape[-1].at + self._prices.afterwards_s) - action.at
+
+
+def _rate_of(action: ActionEvent) -> object:
+    """Return what tells two calls that set store limits apart, other than their stores."""
+    return action.arguments.get("rate", action.arguments.get("body"))
