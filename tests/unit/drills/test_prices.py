@@ -13,7 +13,7 @@ from tests.support.graded_tapes import SLOW_DISK, failures, solved
 STORES = ("tikv0", "tikv1", "tikv2")
 CACHE, LIMIT = "storage.block-cache.capacity", '{{"add-peer": {}, "remove-peer": 600}}'
 STORE_STATE = {
-    "store.{}.limit": LIMIT.format(15).replace("600", "15"),
+    "store.{}.limit": '{"add-peer": 15, "remove-peer": 15}',
     "store.{}.state": "Up",
     "store.{}.region-weight": "1",
     "store.{}.labels": "host=a",
@@ -302,3 +302,10 @@ def test_setting_a_store_limit_to_the_value_that_it_has_changes_nothing():
     tape.act(30, "set-store-limit", member="tikv0", rate=600).act(40, "undo", number=2)
     assert bill(tape) == [("futile", 0.5)]
     assert ("risky", 10) in bill(tape.act(30.5, "set-store-limit", member="tikv0", rate=15))
+
+
+def test_a_new_stores_limit_is_compared_with_the_value_in_the_answer():
+    tape = priced().change(28, "store.tikv3.limit", "absent", LIMIT.format(600))
+    tape.act(29, "set-store-limit", member="tikv3", rate=600)
+    tape.events[-1] = replace(tape.events[-1], answer=f'{{"before": {{"tikv3": {LIMIT.format(600)}}}}}')
+    assert bill(tape) == [("futile", 0.5)]

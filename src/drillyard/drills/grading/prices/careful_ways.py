@@ -53,6 +53,5 @@ def _may_be_drained(history: TrialHistory, store: str, stop: ActionEvent) -> boo
     found = history.completed_effects(effects.EVICT, effects.SET)
     recent = [one for one in found if 0 < stop.began - one.action.at <= 2 * LAG_S]
     ended_at = max((one.action.at for one in recent if one.subject == keys.ANY_SCHEDULER_SETTING), default=0.0)
-    return any(
-        one.text == f"{effects.EVICT} {store}" and ended_at < one.action.at <= stop.began - DRAIN_S for one in recent
-    )
+    evictions = (one.action for one in recent if (one.verb, one.subject) == (effects.EVICT, store))
+    return any(ended_at < eviction.at <= stop.began - DRAIN_S for eviction in evictions)

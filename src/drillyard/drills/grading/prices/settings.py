@@ -25,7 +25,7 @@ from drillyard.model.topology import DEFAULT_REPLICAS
 
 _STORE_SETTINGS = (keys.STORE_LIMIT, keys.LEADER_WEIGHT, keys.REGION_WEIGHT)
 _USUAL_RULE = json.dumps({"role": "voter", "count": DEFAULT_REPLICAS})
-_ANSWERS_WITH_OLD_VALUE = ("set", "set-store-config", "edit-config")
+_ANSWERS_WITH_OLD_VALUE = ("set", "set-store-config", "edit-config", "set-store-limit")
 
 
 class SettingJudge:
@@ -86,6 +86,7 @@ class SettingJudge:
         if action.name in _ANSWERS_WITH_OLD_VALUE:
             with suppress(ValueError, TypeError, KeyError):
                 before = json.loads(action.answer)["before"]
+                before = before[store] if (store := keys.STORE_LIMIT.match(key)) else before
                 return ABSENT if before is None else before if isinstance(before, str) else json.dumps(before)
         set_at, value = self._latest.get(key, (-SETTINGS_LAG_S, ""))
         if action.began - set_at < 2 * LAG_S:
