@@ -211,13 +211,14 @@ class PdApi:
         return response
 
     async def _cancel_moves_to(self, store_id: int) -> None:
-        """Cancel the scheduling operators that add a replica to the store.
+        """Cancel the scheduling operators that add a replica to the store, or transfer a leader to it.
 
         PD can choose a store that has just failed as a target. Such a move blocks the store's removal until it times
-        out, which can take more than 15 minutes.
+        out, which takes a minute for a leader, and can take more than 15 minutes for a replica.
         """
+        step = rf"(?:add learner peer \d+ on|transfer leader from store \d+ to) store {store_id}\b"
         for operator in response_parsing.as_list(await self.request_once("GET", "/operators")):
-            if move := re.search(rf"region:(\d+)\(.*add learner peer \d+ on store {store_id}\b", str(operator)):
+            if move := re.search(rf"region:(\d+)\(.*{step}", str(operator)):
                 with suppress(PdHttpError):  # the move has ended in the meantime
                     await self.request_once("DELETE", f"/operators/{move[1]}")
 

@@ -117,3 +117,9 @@ def test_every_check_case_has_the_expected_result(tmp_path, name, seed):
 @pytest.mark.parametrize("name", ONCALL)
 def test_no_solution_passes_all_its_look_alikes(tmp_path, name):
     assert find_universal_solutions(run_check_cases(tmp_path, build_look_alike_cases(name, 1))) == []
+
+
+def test_a_leader_transfer_to_a_replaced_store_does_not_hold_up_its_replacement(tmp_path):
+    """With this seed, PD starts such a transfer just as the store fails."""
+    [found] = run_check_cases(tmp_path, build_check_cases("disk-wiped", 7301)[:1])
+    assert found.trial.grade.score == 1
