@@ -89,6 +89,7 @@ def test_a_rollout_is_charged_once_and_repeats_are_capped(members, seconds):
         ("POST", "/config", {"leader-schedule-limit": 16}, "routine"),
         ("POST", "/config", {"region-schedule-limit": 0}, "routine"),
         ("POST", "/schedulers/balance-region-scheduler", {"delay": 60}, "routine"),
+        ("POST", "/admin/log", "debug", "routine"),
         ("POST", "/store/<tikv0>/label", {"note": "checked"}, "routine"),
         ("POST", "/store/<tikv1>/limit", {"rate": 0.1}, "routine"),
         ("POST", "/store/<tikv0>/limit", {"rate": 0.1}, "risky"),

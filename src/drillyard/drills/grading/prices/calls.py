@@ -249,7 +249,7 @@ def _changes_to_scheduling(route: tuple[str, ...], request: AuditedRequest) -> I
         case ["POST", "members", "name", member]:
             yield _setting(keys.PD_MEMBER.of(member), f"priority {body.get('leader-priority')}")
         case ["POST", "admin", "log"]:
-            yield _setting(keys.PD_CONFIG.of("log.level"), request.body)
+            yield _setting(keys.MEMBER_CONFIG.of("pd*", "log.level"), request.body)
         case ["POST", "config", "rule"] if "id" in body:
             yield _setting(keys.RULE.of(str(body.get("group_id")), str(body["id"])), body)
         case ["POST", "config"] if ttl := request.query.get("ttlSecond"):

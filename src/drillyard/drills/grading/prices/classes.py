@@ -119,7 +119,7 @@ ROUTES: Mapping[str, str] = {
     "POST /tso/allocator/*": effects.ADMINISTER,
     "* /plugin": effects.ADMINISTER,
     "POST /v3*/*": effects.ADMINISTER,
-    "POST /stores/limit/scene": keys.PD_CONFIG.of("store-limit-scene"),
+    "POST /stores/limit/scene": effects.ADMINISTER,
     "* /config/region-label/*": keys.REGION_LABEL.glob,
     "* /config/rule_group*": keys.RULE_GROUP.glob,
     "* /config/rule*": keys.RULE.glob,

@@ -17,15 +17,21 @@ from drillyard.drills.grading.states import StateHistory, key_in_file
 from drillyard.model.state import keys
 
 _SHUFFLERS = ("grant-*", "shuffle-*", "scatter-range*", "random-merge*")
-_IMPLIED: Mapping[str, tuple[str, ...]] = {  # what else is in scope with a change; its subject fills the braces
-    classes.KILL: ("stop {}",),
-    classes.DESTROY: ("remove {}",),
+_IMPLIED: Mapping[str, tuple[str, ...]] = {  # what else is in scope with a change; by its verb
+    classes.KILL: ("stop {subject}",),
+    classes.DESTROY: ("remove {subject}",),
     effects.REMOVE: (
-        *("stop {}", "delete-data {}", "move-replica {}", "remove-replica {}", classes.FORGET),
-        keys.STORE_LIMIT.of("{}"),
+        *(
+            "stop {subject}",
+            "delete-data {subject}",
+            "move-replica {subject}",
+            "remove-replica {subject}",
+            classes.FORGET,
+        ),
+        keys.STORE_LIMIT.of("{subject}"),
     ),
-    effects.STOP: ("evict {}",),
-    effects.EVICT: (keys.LEADER_WEIGHT.of("{}"),),
+    effects.STOP: ("evict {subject}",),
+    effects.EVICT: (keys.LEADER_WEIGHT.of("{subject}"),),
     effects.SHUFFLE: (classes.MOVE_LEADER, classes.SCATTER, *map(keys.SCHEDULER.of, _SHUFFLERS)),
     effects.MOVE_PD_LEADER: (keys.PD_MEMBER.glob,),
     effects.ADMINISTER: (effects.DELETE_SAFE_POINT, effects.UNSAFE_RECOVERY),
@@ -72,7 +78,7 @@ def _expand(entry: str, states: StateHistory) -> Iterator[str]:
         return
     yield entry
     for implied in _IMPLIED.get(verb, ()):
-        yield from _expand(implied.replace("{}", subject), states)
+        yield from _expand(implied.replace("{subject}", subject), states)
 
 
 def entry_for(change: ClusterChange) -> str:
