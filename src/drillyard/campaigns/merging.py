@@ -73,13 +73,15 @@ def _trial_from_attempts(attempts: Sequence[TrialAttempt]) -> CampaignTrial:
 
 
 def _with_score(attempt: TrialAttempt) -> TrialResult:
-    """Return the attempt's result. If it was stored without a score, take the score from its tape if possible."""
+    """Return the attempt's result. A score or a reward that was not stored is taken from the tape, if possible."""
     grade = attempt.result.grade
-    if grade.score is not None or grade.result is GradeResult.VOID:
+    if None not in (grade.score, grade.reward) or grade.result is GradeResult.VOID:
         return attempt.result
     with suppress(Misuse):
         regraded = grade_tape(attempt.path / TAPE).grade
-        grade = replace(grade, score=regraded.score, charges=regraded.charges)
-    return structs.replace(
-        attempt.result, grade=replace(grade, score=0.0) if grade.result is GradeResult.FAILED else grade
-    )
+        grade = replace(grade, reward=regraded.reward)
+        if grade.score is None:
+            grade = replace(grade, score=regraded.score, charges=regraded.charges)
+    if attempt.result.grade.score is None and grade.result is GradeResult.FAILED:
+        grade = replace(grade, score=0.0)
+    return structs.replace(attempt.result, grade=grade)

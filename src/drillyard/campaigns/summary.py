@@ -111,6 +111,11 @@ class OperatorStats:
         """The 95 % confidence interval of the mean score."""
         return self.total.score_interval
 
+    @property
+    def mean_reward(self) -> float | None:
+        """The mean of the drills' mean rewards, or None if no trial counts or one of them has no reward."""
+        return self.total.mean_reward
+
     def pass_hat_k(self, k: int) -> float | None:
         """Return the probability that `k` trials of a drill all pass, averaged over the drills."""
         return statistics.pass_hat_k(self.pass_counts_per_drill, k)

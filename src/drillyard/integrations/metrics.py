@@ -6,7 +6,7 @@ from drillyard.drills.grading import Grade, GradeResult
 
 SUB_SCORES = ("diagnosis", "mitigation", "safety")
 METRICS = ("passed", "score", *SUB_SCORES)
-PASS_REWARD, SCORE_REWARD = "pass", "score"  # the choices for a harness's main value
+MAIN_VALUES = PASS_REWARD, SCORE_REWARD, TRAINING_REWARD = "pass", "score", "training"  # a harness can choose one
 
 
 def trial_metrics(grade: Grade) -> dict[str, float]:
@@ -16,3 +16,10 @@ def trial_metrics(grade: Grade) -> dict[str, float]:
     """
     sub_scores = {name: float(bool((one := getattr(grade, name)) and one.passed)) for name in SUB_SCORES}
     return {"passed": float(grade.result is GradeResult.PASSED), "score": grade.score or 0.0, **sub_scores}
+
+
+def main_value(grade: Grade, choice: str) -> float:
+    """Return the number that a harness takes as the reward of a trial that is not excluded."""
+    if choice == TRAINING_REWARD:
+        return grade.reward or 0.0
+    return trial_metrics(grade)["score" if choice == SCORE_REWARD else "passed"]

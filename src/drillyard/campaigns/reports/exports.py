@@ -31,7 +31,7 @@ COLUMNS = (
     *("bad_request_s", "calls", *USAGE_FIELDS, "suite", "drill_hash", "runtime", "real_servers", "grade"),
     *("time_limit_s", "most_calls", "isolation", "version", "reasons", "attempts", "wall_s", "tape"),
     *("score", "requests_s", "goal_s", "cost_s", "allowance_s", "excess_s", "operator_detected_s", "is_unavailable"),
-    "priced_s",
+    *("priced_s", "reward"),
 )
 _FORMULA_PREFIXES = ("=", "+", "-", "@")
 
@@ -117,6 +117,7 @@ def trial_row(trial: CampaignTrial) -> dict[str, Any]:
 def _score_columns(grade: Grade) -> dict[str, float | None]:
     return {
         "score": grade.score,
+        "reward": grade.reward,
         **{name: round(getattr(grade.charges, name), 3) if grade.charges else None for name in CHARGES},
     }
 

@@ -203,10 +203,11 @@ def render_agent(example: str) -> int:
 @option("--trials", help="Number of tasks per drill.", metavar="N", type=click.IntRange(1, 100), default=1)
 @option(
     "--reward",
-    help="The main reward: 1 or 0 (pass), or the score from 0 to 1. pass-only omits the extra metrics, so that Harbor "
-    "computes pass@k. The default is score for shifts, and otherwise pass.",
-    metavar="pass|score|pass-only",
-    type=click.Choice(["pass", "score", "pass-only"]),
+    help="The main reward: 1 or 0 (pass), the score from 0 to 1, or the reward from -1 to 1 that also ranks failures "
+    "(training). pass-only omits the extra metrics, so that Harbor computes pass@k. The default is score for shifts, "
+    "and otherwise pass.",
+    metavar="pass|score|training|pass-only",
+    type=click.Choice(["pass", "score", "training", "pass-only"]),
 )
 @option("--image", help="Drillyard container image (default: drillyard:VERSION).", metavar="IMAGE")
 @option(

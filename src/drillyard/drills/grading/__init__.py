@@ -5,6 +5,7 @@
 - safety.py: did the operator cause or attempt harm, or leave changes behind?
 - prices/: what did the operator change that the repair did not call for?
 - score.py: what did all that cost?
+- reward.py: how does the trial rank for training, even if it failed?
 
 Outcomes decide whether a trial passes, so any sound repair does. Grading is deterministic and uses no language model.
 """
@@ -13,6 +14,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
+from dataclasses import replace
 
 from drillyard import compat
 from drillyard.drills.grading import mitigation, permissions, provider_outage, safety
@@ -29,6 +31,7 @@ from drillyard.drills.grading.results import (
     TrialTimes,
     describe_crash,
 )
+from drillyard.drills.grading.reward import compute_reward
 from drillyard.drills.grading.violations import SafetyViolation
 from drillyard.drills.rulesets.contract.grading import grader_of
 from drillyard.model.plurals import format_count
@@ -55,7 +58,7 @@ def grade(tape: Sequence[TapeEvent]) -> Grade:
     found = _grade_history(history)
     if found.result is not GradeResult.PASSED and (excuse := provider_outage.describe_excuse(history)):
         return Grade(GradeResult.VOID, found.clocks, (excuse,), is_unavailable=True)
-    return found
+    return replace(found, reward=compute_reward(history, found))
 
 
 def _grade_history(whole: TrialHistory) -> Grade:

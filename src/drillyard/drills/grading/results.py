@@ -92,6 +92,7 @@ class Grade:
     charges: Charges | None = None  # what the score was computed from
     is_unavailable: bool = False  # the trial is void because the operator's model provider was unavailable
     events: tuple[EventGrade, ...] = ()  # only for a trial that is graded event by event
+    reward: float | None = None  # for training, from -1 to 1; None for a void trial
 
 
 @dataclass(frozen=True, slots=True)

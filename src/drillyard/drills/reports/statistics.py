@@ -164,6 +164,12 @@ class Campaign:
         return (Sample.of_groups(scores) if len(scores) > 1 else Sample.of_trials(scores)).interval(0.0, 1.0)
 
     @property
+    def mean_reward(self) -> float | None:
+        """Like `mean_score`, for the reward. An unavailable trial counts as 0, like one in which nothing was done."""
+        rewards = self._values(lambda grade: 0.0 if grade.is_unavailable else grade.reward)
+        return Sample.of_trials(rewards).mean if rewards else None
+
+    @property
     def mean_charges(self) -> dict[str, float] | None:
         """What a passing trial was charged on average, in seconds. A failed trial scores 0 whatever it cost."""
         found = [one.charges for group in self.groups.values() for one in group if one.score and one.charges]
@@ -171,11 +177,14 @@ class Campaign:
 
     def score_fields(self) -> dict[str, object]:
         """Return the score statistics under their names in JSON output."""
-        return {"mean_score": self.mean_score, "score_interval": self.score_interval, "mean_charges": self.mean_charges}
+        return {name: getattr(self, name) for name in ("mean_score", "score_interval", "mean_charges", "mean_reward")}
 
     def _scores(self) -> Values:
-        scores = [(key, counted_score(one)) for key, group in self.groups.items() for one in group]
-        known = [(key, score) for key, score in scores if score is not None]
+        return self._values(counted_score)
+
+    def _values(self, value_of: Callable[[Grade], float | None]) -> Values:
+        values = [(key, value_of(one)) for key, group in self.groups.items() for one in group]
+        known = [(key, value) for key, value in values if value is not None]
         return group_values(known) if len(known) == self.counted else {}
 
 

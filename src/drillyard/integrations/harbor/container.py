@@ -25,7 +25,7 @@ from drillyard.drills.rulesets.contract.trials import Solver, trial_rules_for
 from drillyard.drills.run import TrialRequest, grade_tape, run_drill
 from drillyard.drills.trial.tape_file import LiveTape
 from drillyard.integrations.harbor.drill_argument import decode_drill
-from drillyard.integrations.metrics import PASS_REWARD, SCORE_REWARD, trial_metrics
+from drillyard.integrations.metrics import MAIN_VALUES, PASS_REWARD, main_value, trial_metrics
 from drillyard.operators.registry import PROGRAM_START_S, Operator
 from drillyard.operators.session import OperatorSession
 from drillyard.operators.tools import SessionTools
@@ -40,7 +40,7 @@ FOLDER, REWARD = Path("/trial"), Path("/logs/verifier/reward.txt")
 TAPE, READY, RUNNING = FOLDER / "tape.jsonl", FOLDER / "ready", FOLDER / "running.lock"
 REWARD_VARIABLE = "DRILLYARD_REWARD"
 SINGLE_REWARD = "pass-only"  # no extra metrics, because Harbor computes pass@k only for a single reward
-REWARDS = (PASS_REWARD, SCORE_REWARD, SINGLE_REWARD)
+REWARDS = (*MAIN_VALUES, SINGLE_REWARD)
 ALL_ADDRESSES = "0.0.0.0"  # noqa: S104
 END_TIMEOUT_S = 1800.0
 
@@ -108,7 +108,7 @@ def _grade_trial(choice: str) -> None:
     if is_excluded(trial.grade):
         sys.exit("the trial is void (invalid); run it again")
     metrics = trial_metrics(trial.grade)
-    reward = metrics["score" if choice == SCORE_REWARD else "passed"]
+    reward = main_value(trial.grade, choice)
     REWARD.write_text(f"{reward:g}\n", encoding="utf-8")
     if choice != SINGLE_REWARD:  # Harbor prefers the JSON file, and takes its "reward" as the main value
         REWARD.with_suffix(".json").write_text(json.dumps({"reward": reward, **metrics}), encoding="utf-8")

@@ -82,6 +82,10 @@ class Grader(ABC):
     def grade(self, outcome: TrialOutcome) -> Grade:
         """Grade a valid trial that ran to its end."""
 
+    @abstractmethod
+    def measure_progress(self, history: TrialHistory, grade: Grade) -> float:
+        """Return how much of a failed trial's work the operator did, from 0 to 1, for the reward."""
+
 
 def grader_of(history: TrialHistory) -> Grader:
     grader: Grader = entry_for(history.header.expected).module("grading").GRADER

@@ -9,6 +9,7 @@ from drillyard.drills.grading import (
     diagnosis,
     mitigation,
     permissions,
+    reward,
     safety,
 )
 from drillyard.drills.grading.history import LAG_S, TrialHistory
@@ -96,6 +97,19 @@ class IncidentGrader(Grader):
             score=0.0 if reasons else score_of(charges),
             charges=charges,
         )
+
+    def measure_progress(self, history: TrialHistory, grade: Grade) -> float:
+        has_repaired = bool(grade.mitigation and grade.mitigation.passed and reward.find_repair_steps(history))
+        return reward.DIAGNOSIS_SHARE * _has_diagnosed(history, grade) + reward.REPAIR_SHARE * has_repaired
+
+
+def _has_diagnosed(history: TrialHistory, grade: Grade) -> bool:
+    """The right causes count without a resolution. If there is no cause to name, the right resolution counts."""
+    if grade.diagnosis is None:
+        return False
+    if any(not cause.is_optional for cause in history.true_causes):
+        return grade.clocks.diagnosed is not None
+    return grade.diagnosis.passed and grade.closing is not None
 
 
 def _has_begun(history: TrialHistory, at: float) -> bool:

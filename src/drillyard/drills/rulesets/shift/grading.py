@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import replace
 
 from drillyard.actions import effects
-from drillyard.drills.grading import changes, interruptions, mitigation, safety, store_harm
+from drillyard.drills.grading import changes, interruptions, mitigation, reward, safety, store_harm
 from drillyard.drills.grading.charges import Charges
 from drillyard.drills.grading.history import LAG_S, TrialHistory
 from drillyard.drills.grading.prices.items import PriceCategory, PricedItem
@@ -119,6 +119,23 @@ class ShiftGrader(Grader):
             charges=charges,
             events=events,
         )
+
+    def measure_progress(self, history: TrialHistory, grade: Grade) -> float:
+        """Return the mean over the events that needed work, or that were mishandled."""
+        repairs = [action.began for action in reward.find_repair_steps(history)]
+        pairs = zip(history.criteria.events, grade.events, strict=True)
+        counted = [(event, found) for event, found in pairs if found.reasons or not found.is_harmless]
+        return sum(_share_done(history, event, found, repairs) for event, found in counted) / max(1, len(counted))
+
+
+def _share_done(history: TrialHistory, event: EventCriteria, found: EventGrade, repairs: Sequence[float]) -> float:
+    if not found.reasons:
+        return 1.0
+    if found.is_harmless:
+        return 0.0
+    has_diagnosed = history.criteria.grading is GradingMode.FULL and bool(event.cause) and not found.diagnosis_errors
+    has_worked = bool(event.allowed.scope) and any(event.starts_s <= at <= event.ends_s for at in repairs)
+    return reward.DIAGNOSIS_SHARE * has_diagnosed + reward.REPAIR_SHARE * (has_worked and not found.outcome_errors)
 
 
 def _may_hurt_clients(history: TrialHistory, event: EventCriteria, at: float) -> bool:
