@@ -110,6 +110,10 @@ _EXPORTS = {  # module -> the public names that it defines
     ),
     "operators.session": ("OperatorSession", "Alert"),
     "operators.registry": ("Operator", "OperatorOptions"),
+    "training.async_environment": ("AsyncEnvironment",),
+    "training.environment": ("Environment", "VoidTrial"),
+    "training.episode_tape": ("EpisodeTape",),
+    "training.steps": ("Step", "ToolCall"),
     "watch.finding_tracker": ("FindingsUpdate", "FindingEvent", "TrackedFinding"),
     "watch.watcher": ("Health",),
 }

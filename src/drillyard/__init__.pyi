@@ -135,6 +135,12 @@ from drillyard.operators.session import OperatorSession as OperatorSession
 from drillyard.operators.session import Alert as Alert
 from drillyard.operators.registry import Operator as Operator
 from drillyard.operators.registry import OperatorOptions as OperatorOptions
+from drillyard.training.async_environment import AsyncEnvironment as AsyncEnvironment
+from drillyard.training.environment import Environment as Environment
+from drillyard.training.environment import VoidTrial as VoidTrial
+from drillyard.training.episode_tape import EpisodeTape as EpisodeTape
+from drillyard.training.steps import Step as Step
+from drillyard.training.steps import ToolCall as ToolCall
 from drillyard.watch.finding_tracker import FindingsUpdate as FindingsUpdate
 from drillyard.watch.finding_tracker import FindingEvent as FindingEvent
 from drillyard.watch.finding_tracker import TrackedFinding as TrackedFinding

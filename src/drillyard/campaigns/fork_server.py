@@ -3,7 +3,7 @@
 The client is in process.py. The server's stdin is a socket, and the server exits when that socket closes. Each
 request carries two file descriptors: a connection to the trial, and a file for the trial's stderr. The server
 acknowledges the request with one byte and forks a supervisor. The supervisor forks the trial, waits for it, and
-writes the trial's exit code to the connection.
+writes the trial's exit code to the connection. The first line on the connection names the module whose `main` runs.
 """
 
 from __future__ import annotations
@@ -56,7 +56,8 @@ def _supervise(connection: int, errors: int) -> NoReturn:
         os.close(connection)
         os.close(errors)
         if not (pid := os.fork()):
-            os._exit(import_module(CHILD).main())
+            module = sys.stdin.buffer.readline().decode().strip()
+            os._exit(import_module(module).main() if module else 0)
         code = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
         os.write(1, b'\n{"exit": %d}\n' % code)  # the leading newline terminates any partial line
     finally:

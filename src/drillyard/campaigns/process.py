@@ -1,28 +1,28 @@
-"""Runs a trial in a subprocess (see `child`) and collects its result. The trial stops if the caller dies."""
+"""Runs a trial in a subprocess, whose side is in parent_link.py. The trial stops if the caller dies."""
 
 from __future__ import annotations
 
-import asyncio
 import os
 import socket
 import subprocess
 import sys
 import tempfile
 import threading
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager, suppress
+import weakref
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import IO, Any
 
 from msgspec import DecodeError, json
 
+from drillyard.campaigns.fork_server import CHILD
 from drillyard.campaigns.records import TrialJob
 from drillyard.errors import Misuse, OutOfDiskSpace
-from drillyard.inputs.limits import MAX_RECORDING_BYTES
-from drillyard.system.waiting import run_shielded
+from drillyard.inputs.limits import MAX_RECORDING_BYTES, MIB
 
-SERVED = "served"  # placeholder operator name: the trial serves its session to an external client
 CANCEL_POLL_S = 0.25
+MAX_MESSAGE_BYTES = 4 * MAX_RECORDING_BYTES
 
 
 class TrialLost(Exception):
@@ -57,6 +57,12 @@ class _ForkServer:
         with self._lock:
             self._start_if_needed()
 
+    def disown(self) -> None:
+        """Let go of the server in a forked copy of its caller, so that it still exits with the original."""
+        if self._process is not None:
+            self._requests.close()
+            self._process.returncode = 0  # it is not this process's child
+
     def _start_if_needed(self) -> None:
         wanted = dict(os.environ), Path().stat().st_ino
         if self._process is not None:
@@ -64,7 +70,7 @@ class _ForkServer:
                 return
             self._requests.close()
         self._started_with = wanted
-        self._requests, theirs = socket.socketpair()
+        self._requests, theirs = _create_socket_pair()
         with theirs:
             self._process = subprocess.Popen(
                 (sys.executable, "-P", "-m", "drillyard.campaigns.fork_server"),
@@ -72,6 +78,13 @@ class _ForkServer:
                 stdout=subprocess.DEVNULL,
                 start_new_session=True,  # Ctrl-C should reach only the caller
             )
+
+
+def _create_socket_pair() -> tuple[socket.socket, socket.socket]:
+    ours, theirs = socket.socketpair()
+    for one in (ours, theirs):
+        one.setblocking(True)  # whatever default timeout the caller's program has set
+    return ours, theirs
 
 
 _server = _ForkServer()
@@ -83,79 +96,127 @@ def warm_up() -> None:
 
 
 class TrialProcess:
-    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, errors: IO[bytes]) -> None:
-        self._reader = reader
-        self._writer = writer
-        self._errors = errors
-        self._message: dict[str, Any] = {}
+    """The subprocess that runs the `main` of `module`. It is cancelled if this object is garbage collected."""
 
-    async def wait_for_address(self) -> str | None:
-        """Wait for the session URL that an external operator connects to. Return None if the trial finishes first."""
-        await self._receive()
-        return self._message.get("address")
+    def __init__(self, module: str) -> None:
+        self._module = module
+        self._connection: socket.socket | None = None
+        self._errors: IO[bytes]
+        self._unread = bytearray()
+        self._exit: dict[str, Any] | None = None  # the last message
+        self._files = ExitStack()
+        weakref.finalize(self, self._files.close)
 
-    def notify_operator_finished(self) -> None:
-        """Tell the trial that the external operator has finished."""
-        self._writer.write(b"\n")
-
-    async def wait_for_files(self) -> dict[str, str]:
-        """Wait for the trial to finish and return its result files by name. Raises TrialLost or Misuse."""
-        while "files" not in self._message:
-            await self._receive()
-        return dict(self._message["files"])
-
-    async def stop(self) -> None:
-        """Cancel the trial if it is still running, and wait for its process to exit."""
-        with suppress(OSError):
-            self._writer.write_eof()
-        while "exit" not in self._message:
-            await self._read()
-        self._writer.close()
-
-    async def _read(self) -> None:
-        with suppress(ConnectionError):
-            while line := await self._reader.readline():
-                with suppress(DecodeError):
-                    self._message = json.decode(line, type=dict)
-                    return
-        self._message = {"exit": None}
-
-    async def _receive(self) -> None:
-        await self._read()
-        if "exit" in self._message:
-            self._errors.seek(0)
-            code, last = self._message["exit"], self._errors.read().decode(errors="replace").strip().splitlines()[-1:]
-            how = (
-                "exited without a result"
-                if code is None
-                else f"was killed by signal {-code}"
-                if code < 0
-                else f"failed with exit code {code}"
-            )
-            raise TrialLost(": ".join((f"the trial process {how}", *last))[:500])
-        if "refused" in self._message:
-            problem, fix = self._message["refused"]
-            if self._message["is_disk_full"]:
-                raise OutOfDiskSpace(f"on {socket.gethostname()}, {problem}", fix)
-            raise Misuse(problem, fix) if self._message["is_misuse"] else TrialLost(f"{problem}; {fix}")
-
-
-@asynccontextmanager
-async def start_trial_process(job: TrialJob) -> AsyncIterator[TrialProcess]:
-    """Start a trial subprocess. Leaving the block cancels the trial if necessary and waits for it to clean up."""
-    with tempfile.TemporaryFile() as errors:
-        ours, theirs = socket.socketpair()
+    def start(self, job: object) -> None:
+        self._errors = self._files.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
+        ours, theirs = _create_socket_pair()
+        self._connection = self._files.enter_context(ours)
+        _started.add(self)
         with theirs:
-            reader, writer = await asyncio.open_unix_connection(sock=ours, limit=4 * MAX_RECORDING_BYTES)
-            process = TrialProcess(reader, writer, errors)
+            _server.fork(theirs.fileno(), self._errors.fileno())
+        self._write(f"{self._module}\n".encode())
+        self.send(job)
+
+    def send(self, message: object) -> None:
+        self._write(json.encode(message) + b"\n")
+
+    def receive(self, is_wanted: Callable[[], bool] | None = None) -> dict[str, Any]:
+        """Return the next message, or an empty one once `is_wanted()` is False. Raises TrialLost or Misuse."""
+        message = self._read(is_wanted)
+        if "exit" in message:
+            raise TrialLost(self._describe_exit(message["exit"]))
+        if "refused" in message:
+            problem, fix = message["refused"]
+            if message["is_disk_full"]:
+                raise OutOfDiskSpace(f"on {socket.gethostname()}, {problem}", fix)
+            raise Misuse(problem, fix) if message["is_misuse"] else TrialLost(f"{problem}; {fix}")
+        return message
+
+    def cancel(self) -> None:
+        """Tell the trial to stop. Any thread may call this."""
+        if (connection := self._connection) is not None:
+            with suppress(OSError):
+                connection.shutdown(socket.SHUT_WR)
+
+    def stop(self) -> None:
+        """Cancel the trial if it is still running, and wait for its process to exit."""
+        self.cancel()
+        while self._connection is not None and self._exit is None:
+            with suppress(TrialLost):
+                self._read()
+        self.disown()
+
+    def disown(self) -> None:
+        """Close the connection without ending it for another process that has it too."""
+        self._connection = None
+        self._files.close()
+
+    def _write(self, data: bytes) -> None:
+        if self._connection is not None:
+            with suppress(ConnectionError):  # the next read tells why
+                self._connection.sendall(data)
+
+    def _read(self, is_wanted: Callable[[], bool] | None = None) -> dict[str, Any]:
+        while self._exit is None:
+            if (line := self._read_line(is_wanted)) is None:
+                return {}
+            with suppress(DecodeError):  # a line that was cut off when the process died
+                message: dict[str, Any] = json.decode(line, type=dict) if line else {"exit": None}
+                if "exit" not in message:
+                    return message
+                self._exit = message
+        return self._exit
+
+    def _read_line(self, is_wanted: Callable[[], bool] | None) -> bytes | None:
+        """Return a line, b"" if the connection is closed, or None if the line is no longer wanted."""
+        if (connection := self._connection) is None:
+            raise TrialLost("the trial belongs to the process that started it")
+        connection.settimeout(CANCEL_POLL_S if is_wanted else None)
+        searched = 0
+        while (end := self._unread.find(b"\n", searched)) < 0:
+            if (searched := len(self._unread)) > MAX_MESSAGE_BYTES:
+                self._unread.clear()
+                raise TrialLost(f"the trial's result is larger than the limit of {MAX_MESSAGE_BYTES // MIB} MiB")
+            if is_wanted and not is_wanted():
+                return None
             try:
-                await run_shielded(asyncio.to_thread(_server.fork, theirs.fileno(), errors.fileno()))
-                theirs.close()
-                writer.write(json.encode(job) + b"\n")
-                yield process
-            finally:
-                theirs.close()  # otherwise the reader would never see EOF
-                await run_shielded(process.stop())
+                received = connection.recv(MIB)
+            except TimeoutError:
+                if is_wanted:
+                    continue
+                raise  # from a signal handler of the caller's
+            except ConnectionError:
+                return b""
+            if not received:
+                return b""
+            self._unread += received
+        line = bytes(self._unread[: end + 1])
+        del self._unread[: end + 1]
+        return line
+
+    def _describe_exit(self, code: int | None) -> str:
+        self._errors.seek(0)
+        last = self._errors.read().decode(errors="replace").strip().splitlines()[-1:]
+        if not code:
+            how = "exited without a result"
+        else:
+            how = f"was killed by signal {-code}" if code < 0 else f"failed with exit code {code}"
+        return ": ".join((f"the trial process {how}", *last))[:500]
+
+
+_started = weakref.WeakSet[TrialProcess]()
+
+
+def _disown_processes() -> None:
+    """In a forked copy of the caller, such as a data loader, close the connections that would keep trials alive."""
+    global _server
+    _server.disown()
+    _server = _ForkServer()
+    for process in list(_started):
+        process.disown()
+
+
+os.register_at_fork(after_in_child=_disown_processes)
 
 
 def run_cancellable_attempt(job: TrialJob, is_wanted: Callable[[], bool]) -> dict[str, str]:
@@ -164,15 +225,11 @@ def run_cancellable_attempt(job: TrialJob, is_wanted: Callable[[], bool]) -> dic
     This function runs in an executor thread, which cannot be interrupted, so it polls `is_wanted()` instead. If that
     returns False, the trial is cancelled and the result is an empty dict.
     """
-
-    async def attempt() -> dict[str, str]:
-        async with start_trial_process(job) as process:
-            files = asyncio.create_task(process.wait_for_files())
-            while not files.done() and is_wanted():
-                await asyncio.wait([files], timeout=CANCEL_POLL_S)
-            if files.cancel():
-                await asyncio.wait([files])
-                return {}
-            return files.result()
-
-    return asyncio.run(attempt()) if is_wanted() else {}
+    if not is_wanted():
+        return {}
+    process = TrialProcess(CHILD)
+    try:
+        process.start(job)
+        return dict(process.receive(is_wanted).get("files", {}))
+    finally:
+        process.stop()

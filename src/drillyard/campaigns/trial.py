@@ -139,7 +139,7 @@ def void_result(job: TrialJob, reason: str) -> TrialResult:
     )
 
 
-async def run_attempt(job: TrialJob, operator: Operator | None = None) -> dict[str, str]:
+async def run_attempt(job: TrialJob) -> dict[str, str]:
     """Run the trial and return the contents of its result files by name. Raises DrillyardError.
 
     This changes the working directory and environment variables of the current process.
@@ -155,20 +155,20 @@ async def run_attempt(job: TrialJob, operator: Operator | None = None) -> dict[s
     check_program_files(job.operator)
     shared = OperationContext.for_home(Path(job.home) if job.home else None).home
     try:
-        return await _run_in_own_home(job, operator, shared)
+        return await _run_in_own_home(job, shared)
     except (OSError, DrillyardError):
         check_space_for_trials(shared)
         raise
 
 
-async def _run_in_own_home(job: TrialJob, operator: Operator | None, shared: Path) -> dict[str, str]:
+async def _run_in_own_home(job: TrialJob, shared: Path) -> dict[str, str]:
     seed, began = trial_seed(job.drill, job.round), CLOCK.monotonic()
     async with _temporary_home(shared / HOMES) as home:
         if job.terms.runtime == VIRTUAL.name and (in_memory := memory_files.private_directory()):
             (home / VIRTUAL.name).symlink_to(in_memory)
         order = run.TrialRequest(
             drill_source(job.drill),
-            operator or create_planned_operator(job.operator, seed, shared),
+            create_planned_operator(job.operator, seed, shared),
             seed,
             build_up_request(job.terms, f"trial-{secrets.token_hex(4)}"),
             options=build_trial_options(job.terms),

@@ -1,6 +1,6 @@
 """Exposes the drill suites as Inspect tasks, as in `inspect eval drillyard/oncall`. Requires the `inspect` extra.
 
-Each sample is a virtual-time trial in its own subprocess. The task's setup step starts the trial and gives the model
+Each sample is an episode of an `AsyncEnvironment`. The task's setup step starts the trial and gives the model
 its tools, so any solver can be used. An Inspect agent needs `tools()` passed explicitly. The scorers wait for the
 trial to finish: `grade` reports the main value, and `details` the score and the sub-scores. A void trial is left
 unscored.
@@ -9,14 +9,11 @@ unscored.
 from __future__ import annotations
 
 import asyncio
-import json
 import logging
 from collections.abc import Mapping, Sequence
-from contextlib import AsyncExitStack
 from hashlib import sha256
 from pathlib import Path
 from typing import Any
-from urllib.parse import urlsplit
 
 import msgspec
 from inspect_ai import Task, task
@@ -27,89 +24,79 @@ from inspect_ai.solver import Generate, Solver, TaskState, solver
 from inspect_ai.tool import ToolDef, ToolError, ToolParams
 from inspect_ai.util import store
 
-from drillyard import __version__
 from drillyard.access import OperationContext
-from drillyard.campaigns import process
 from drillyard.campaigns.records import (
-    RESULT,
-    TAPE,
-    CampaignSettings,
     PlannedDrill,
-    PlannedOperator,
-    TrialJob,
-    TrialResult,
 )
-from drillyard.campaigns.trial import drill_source, plan_drill
-from drillyard.clients.calls import CallFailed
-from drillyard.clients.http import HttpClient
+from drillyard.campaigns.trial import drill_source, plan_drill, trial_seed
 from drillyard.drills import catalogue
 from drillyard.drills.grading import Grade, GradeResult
 from drillyard.drills.reports.statistics import is_excluded
 from drillyard.drills.reports.text_report import grade_lines
 from drillyard.drills.rulesets.contract.trials import trial_rules_for
-from drillyard.drills.run import create_tape_file, tapes_directory
-from drillyard.drills.spec.drill import Drill
-from drillyard.drills.trial import tape_file
+from drillyard.drills.run import tapes_directory
 from drillyard.errors import Misuse
 from drillyard.health.causes.catalogue import CAUSES
-from drillyard.integrations.metrics import METRICS, PASS_REWARD, SCORE_REWARD, SUB_SCORES, trial_metrics
-from drillyard.model.drill_expectations import RESOLUTION_BY_TOOL
+from drillyard.integrations.metrics import (
+    MAIN_VALUES,
+    METRICS,
+    PASS_REWARD,
+    SCORE_REWARD,
+    SUB_SCORES,
+    main_value,
+    trial_metrics,
+)
+from drillyard.model.tape import ActionEvent, events_of_type
 from drillyard.operators.standard_tools import STANDARD_TOOLS
-from drillyard.operators.tool_types import Tool
+from drillyard.operators.tool_dialects import DIALECTS
 from drillyard.runtimes.registry import VIRTUAL
+from drillyard.training.async_environment import AsyncEnvironment
+from drillyard.training.environment import VoidTrial
+from drillyard.training.episode_child import SEPARATION
 
 SHIFTS = catalogue.GENERATED_SUITES["shifts"]
 MAX_IDLE = 3  # stop after this many consecutive replies without a tool call
-ANSWER_S = 1200.0
 SAMPLE = "drillyard:sample"  # key under which Inspect's store holds the sample's UUID
 DRILL_COPY = "drill_copy"  # key under which a sample's metadata holds a user's drill
-OVER = "the trial is over"
 CONTINUE_PROMPT = "Continue using the tools, or submit your resolution."
 
 _logger = logging.getLogger(__name__)
 
 
 class _Trial:
-    def __init__(self, drill: Drill) -> None:
+    def __init__(self, drill: PlannedDrill, seed: int, model: str) -> None:
         self.drill = drill
-        self.stack = AsyncExitStack()
-        self.process: process.TrialProcess
-        self.address: str | None = None
+        self.seed = seed
+        self.environment = AsyncEnvironment(drill_source(drill), operator=model)
         self.is_over = False
-        self._outcome: tuple[TrialResult, Path] | None = None
+        self.tape_path: Path | None = None
 
-    async def finish(self) -> tuple[TrialResult, Path]:
-        """Finish the trial if it is still running, and return its result and the path of its saved tape."""
-        if self._outcome is None:
-            self.process.notify_operator_finished()
-            files = await self.process.wait_for_files()
-            result = msgspec.json.decode(files[RESULT], type=TrialResult)
-            self._outcome = result, await asyncio.to_thread(_save_tape, result.key.drill, files[TAPE])
-        return self._outcome
+    async def finish(self) -> Grade:
+        """Finish the trial if it is still running, save its tape, and return its grade."""
+        await self.environment.finish()
+        if self.tape_path is None and (tape := self.environment.tape):
+            self.tape_path = await asyncio.to_thread(tape.save, tapes_directory(OperationContext.for_home().home))
+        assert self.environment.grade is not None
+        return self.environment.grade
 
     async def call(self, name: str, arguments: dict[str, Any]) -> str:
-        """Call a session tool and return its result as text.
+        """Call a tool and return its result as text. Raises ToolError if the call fails or the trial is over."""
+        step = await self.environment.step(name, arguments)
+        self.is_over = step.done
+        if step.is_error:
+            raise ToolError(step.text)
+        return step.text
 
-        Raises ToolError if the call fails or the trial is over.
-        """
-        if self.is_over or self.address is None:
-            raise ToolError(OVER)
-        url = urlsplit(self.address)
-        client = HttpClient(url.netloc)
-        try:
-            answer = await client.send("POST", f"{url.path}tools/{name}", arguments, timeout_s=ANSWER_S)
-        except CallFailed:
-            self.is_over = True
-            raise ToolError(OVER) from None
-        finally:
-            client.close()
-        body = answer.json()
-        self.is_over = answer.status == 410 or (answer.status == 200 and name in RESOLUTION_BY_TOOL)
-        value = body.get("value", body.get("error"))
-        text = value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)
-        if answer.status != 200 or body["is_error"]:
-            raise ToolError(text)
-        return f"{text}\n{body['truncated']}" if "truncated" in body else text
+    def explain(self, found: Grade) -> str:
+        if found.result is GradeResult.VOID or self.environment.tape is None:
+            return "\n".join(found.reasons)
+        return "\n".join(grade_lines(self.environment.tape.events, found))
+
+    def describe(self) -> dict[str, Any]:
+        events = self.environment.tape.events if self.environment.tape else ()
+        about = {"seed": self.seed, "suite": self.drill.suite, "drill_hash": self.drill.hash, "isolation": SEPARATION}
+        calls = len(events_of_type(events, ActionEvent))
+        return about | {"calls": calls, "runtime": VIRTUAL.name, "tape": self.tape_path and str(self.tape_path)}
 
 
 _trials: dict[str, _Trial] = {}  # keyed by sample UUID
@@ -121,14 +108,15 @@ def tools(causes: Mapping[str, str] = CAUSES, *, is_shift: bool = False) -> list
     To use them with an agent, write `react(tools=tools(), submit=False)`. For the `shifts` task, pass `is_shift`.
     """
     toolset = trial_rules_for(SHIFTS.generate(1, 0).expected).toolset if is_shift else STANDARD_TOOLS
-    return [_to_inspect_tool(one) for one in toolset.list_tools(causes)]
+    return [_to_inspect_tool(DIALECTS["standard"](one)) for one in toolset.list_tools(causes)]
 
 
-def _to_inspect_tool(tool: Tool) -> Any:
+def _to_inspect_tool(tool: Mapping[str, Any]) -> Any:
     async def execute(**kwargs: Any) -> str:
-        return await _trials[store().get(SAMPLE)].call(tool.name, kwargs)
+        return await _trials[store().get(SAMPLE)].call(tool["name"], kwargs)
 
-    return ToolDef(execute, tool.name, tool.about, ToolParams(**tool.schema), parallel=False).as_tool()
+    parameters = ToolParams(**tool["parameters"])
+    return ToolDef(execute, tool["name"], tool["description"], parameters, parallel=False).as_tool()
 
 
 @task(name="basics")
@@ -209,23 +197,14 @@ def start_trial() -> Solver:
     async def solve(state: TaskState, generate: Generate) -> TaskState:
         copy = state.metadata.get(DRILL_COPY)
         drill = msgspec.convert(copy, PlannedDrill) if copy else plan_drill(state.metadata["drill"])
-        job = TrialJob(
-            version=__version__,
-            terms=CampaignSettings(runtime=VIRTUAL.name),
-            operator=PlannedOperator(label=str(state.model), run=process.SERVED),
-            drill=drill,
-            round=state.metadata["round"],
-        )
-        trial = _trials[state.uuid] = _Trial(catalogue.load(drill_source(drill), job.round))
+        seed = trial_seed(drill, state.metadata["round"])
+        trial = _trials[state.uuid] = _Trial(drill, seed, str(state.model))
         state.store.set(SAMPLE, state.uuid)
-        trial.process = await trial.stack.enter_async_context(process.start_trial_process(job))
-        trial.address = await trial.process.wait_for_address()
-        if trial.address is None:
+        try:
+            state.user_prompt.text = await trial.environment.reset(seed)
+        except VoidTrial:
             state.completed = True
-            return state
-        state.user_prompt.text = await trial.call("task", {})
-        rules = trial_rules_for(trial.drill.expected)
-        state.tools = [_to_inspect_tool(one) for one in rules.toolset.list_tools(rules.causes(trial.drill))]
+        state.tools = [_to_inspect_tool(one) for one in trial.environment.tools]
         return state
 
     return solve
@@ -249,24 +228,26 @@ def on_call() -> Solver:
 
 @scorer(metrics=[accuracy(), stderr(cluster="drill")])
 def grade(reward: str = PASS_REWARD) -> Scorer:
-    """Return a scorer that reports whether the trial passed or, with `reward="score"`, its score from 0 to 1."""
-    if reward not in (PASS_REWARD, SCORE_REWARD):
-        raise Misuse(f"unknown reward {reward!r}", f"use {PASS_REWARD} or {SCORE_REWARD}")
+    """Return a scorer that reports whether the trial passed.
+
+    With `reward="score"`, it reports the score from 0 to 1, and with `reward="training"` the reward from -1 to 1.
+    """
+    if reward not in MAIN_VALUES:
+        raise Misuse(f"unknown reward {reward!r}", f"use one of: {', '.join(MAIN_VALUES)}")
 
     async def score(state: TaskState, target: Target) -> Score:
-        result, tape = await _finish_trial(state)
-        found = result.grade
+        trial = _trial_of(state)
+        found = await trial.finish()
         metadata = {name: one.passed if (one := getattr(found, name)) else None for name in SUB_SCORES}
-        metadata |= {"score": found.score, "charges": msgspec.to_builtins(found.charges)}
+        metadata |= {"score": found.score, "reward": found.reward, "charges": msgspec.to_builtins(found.charges)}
         metadata |= {"priced_s": found.charges.priced_s if found.charges else None}
-        metadata |= {name: getattr(result, name) for name in ("seed", "suite", "drill_hash", "isolation", "calls")}
-        metadata |= {"runtime": result.terms.runtime, "tape": str(tape)}
-        explanation = await asyncio.to_thread(_explain_grade, found, tape)
+        metadata |= await asyncio.to_thread(trial.describe)
+        explanation = await asyncio.to_thread(trial.explain, found)
         about = {"answer": found.closing, "explanation": explanation, "metadata": metadata}
         if is_excluded(found):
             return Score.unscored(**about)
-        if reward == SCORE_REWARD:
-            return Score(value=trial_metrics(found)["score"], **about)
+        if reward != PASS_REWARD:
+            return Score(value=main_value(found, reward), **about)
         return Score(value=CORRECT if found.result is GradeResult.PASSED else INCORRECT, **about)
 
     return score
@@ -280,36 +261,23 @@ def details() -> Scorer:
     """
 
     async def score(state: TaskState, target: Target) -> Score:
-        result, tape = await _finish_trial(state)
-        if is_excluded(result.grade):
+        trial = _trial_of(state)
+        if is_excluded(found := await trial.finish()):
             return Score.unscored()
-        explanation = await asyncio.to_thread(_explain_grade, result.grade, tape)
-        return Score(value=trial_metrics(result.grade), explanation=explanation)
+        return Score(value=trial_metrics(found), explanation=await asyncio.to_thread(trial.explain, found))
 
     return score
 
 
-async def _finish_trial(state: TaskState) -> tuple[TrialResult, Path]:
+def _trial_of(state: TaskState) -> _Trial:
     if state.uuid not in _trials:
         raise Misuse(
             "a trial can be scored only during the evaluation that runs it",
             "grade its tape with `drillyard drill grade`",
         )
-    return await _trials[state.uuid].finish()
-
-
-def _explain_grade(found: Grade, tape: Path) -> str:
-    if found.result is GradeResult.VOID:  # its tape may be empty
-        return "\n".join(found.reasons)
-    return "\n".join(grade_lines(tape_file.read(tape), found))
-
-
-def _save_tape(drill: str, tape: str) -> Path:
-    path = create_tape_file(tapes_directory(OperationContext.for_home().home), drill)
-    path.write_text(tape, encoding="utf-8")
-    return path
+    return _trials[state.uuid]
 
 
 async def _end_trial(state: TaskState) -> None:
     if trial := _trials.pop(state.uuid, None):
-        await trial.stack.aclose()
+        await trial.environment.close()

@@ -65,6 +65,7 @@ class Operator:
     is_client: bool = False  # True for a separate program, whose requests all go through `OperatorSession.serve`
     needs_sockets: str = ""  # the feature, if any, that connects directly to members; used in error messages
     is_person: bool = False
+    waits_s: float | None = None  # on virtual time, how long a client may think between calls; None for the usual
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

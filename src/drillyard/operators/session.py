@@ -116,6 +116,7 @@ class OperatorSession:
     clock: Callable[[], float] = lambda: 0.0  # returns the seconds since the trial began
     # How long each action waits for its turn, unless `serve` has taken that over.
     call_delay_s: float = field(default=0.0, init=False)
+    is_dismissed: bool = field(default=False, init=False)  # on virtual time, the client may make no more calls
     hidden_path: str = field(default="", init=False)  # a temporary directory, recorded as `~` in results
     page_times: dict[int, float] = field(default_factory=dict, init=False)  # page number -> `clock` when it was sent
     _turn: asyncio.Lock = field(default_factory=asyncio.Lock)

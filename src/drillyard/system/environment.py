@@ -35,7 +35,7 @@ class HiddenFiles:
             database.close()
 
 
-class Environment:
+class SystemEnvironment:
     """The real operating system environment of this process."""
 
     is_virtual = False  # True on virtual time, which has no other processes or threads and hides host resources
@@ -66,10 +66,10 @@ class Environment:
         os.fsync(descriptor)
 
 
-_REAL = Environment()
+_REAL = SystemEnvironment()
 
 
-def current() -> Environment:
+def current() -> SystemEnvironment:
     return getattr(_get_running_loop(), "environment", _REAL)
 
 

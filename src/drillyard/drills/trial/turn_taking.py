@@ -111,7 +111,7 @@ class TurnScheduler:
 
     def _pause_until_next_call(self, within_s: float) -> None:
         self._time.stop_clock()
-        self._idle_timer = self._real_loop.call_later(min(within_s, 1e6), self._on_idle_timeout, within_s)
+        self._idle_timer = self._real_loop.call_later(min(within_s, 1e9), self._on_idle_timeout, within_s)
 
     def _on_idle_timeout(self, waited_s: float) -> None:
         if self._session.is_contacted.is_set() and waited_s < self._idle_timeout_s:  # connected, but still thinking
@@ -127,4 +127,5 @@ class TurnScheduler:
         self._cancel_idle_timer()
         if not self._is_over.is_set():
             self._is_over.set()
+            self._session.is_dismissed = True
             self._time.start_clock()

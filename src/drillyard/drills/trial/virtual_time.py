@@ -30,10 +30,9 @@ async def run(scope: OperationContext, plan: TrialPlan, tape: LiveTape, seed: in
     drill, entry = plan.drill, entry_named(plan.request.runtime)
     time: VirtualTime
     with entry.module("world").create(scope.home, background_seed(seed)) as time:
-        turns, tape.clock = (
-            TurnScheduler(time, plan.operator, max(EXTERNAL_TIME_LIMIT_S, drill.limits.restore_s)),
-            time.monotonic,
-        )
+        silence_s = plan.operator.waits_s or max(EXTERNAL_TIME_LIMIT_S, drill.limits.restore_s)
+        turns = TurnScheduler(time, plan.operator, silence_s)
+        tape.clock = time.monotonic
         tape.recorder.hidden_path = str(time.home)
         operator = replace(plan.operator, operate=turns.operate) if plan.operator.is_client else plan.operator
         plan = replace(plan, operator=operator, request=replace(plan.request, name=CLUSTER_NAME))

@@ -28,7 +28,7 @@ from weakref import WeakValueDictionary
 
 from msgspec import Struct
 
-from drillyard.system.environment import Environment, HiddenFiles
+from drillyard.system.environment import HiddenFiles, SystemEnvironment
 
 T = TypeVar("T")
 
@@ -126,7 +126,7 @@ class VirtualScheduler:
         self._purged_length = len(self.timers)
 
 
-class VirtualEnvironment(Environment):
+class VirtualEnvironment(SystemEnvironment):
     is_virtual = True
 
     def __init__(

@@ -1,0 +1,1 @@
+"""Lets a trainer drive a trial one call at a time. Start with `environment.py`."""
