@@ -70,6 +70,7 @@ nav:
       - Evaluate an agent: guides/evaluate-an-agent.md
       - Run existing agents: guides/run-existing-agents.md
       - Compare agents: guides/compare-agents.md
+      - Train an agent: guides/train-an-agent.md
       - Run on-call shifts: guides/shifts.md
       - Configure the topology: guides/topology.md
       - Run real servers: guides/real-servers.md

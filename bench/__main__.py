@@ -18,6 +18,7 @@ from bench import (
     campaigns,
     containers,
     drills,
+    environment,
     etcd_comparison,
     failover,
     fault_cleanup,
@@ -73,6 +74,7 @@ def all_benchmarks(soak_minutes: float = 60.0) -> tuple[Bench, ...]:
             limit_s=900.0,
         ),
         Bench("campaigns", "campaign throughput, memory use and report time", campaigns.measure, 3, False, 900.0),
+        Bench("environment", "cost of resets, steps and open episodes in training", environment.measure, 1, False),
         Bench(
             "baselines",
             "pass rates of the built-in operators on the oncall suite",

@@ -146,6 +146,11 @@ trial = drillyard.read_tape(results.trials[0].tape)
 print(trial.events[0].operator, trial.grade.result.value)  # prints: rules passed
 ```
 """
+TRAINING = """\
+## Train an agent
+
+An `Environment` runs a trial one tool call at a time; see [Train an agent](../guides/train-an-agent.md).
+"""
 ERRORS = """\
 ## Handle errors
 
@@ -190,6 +195,7 @@ SECTIONS = {
         "OperatorComparison",
         "ScoreComparison",
     ),
+    TRAINING: ("Environment", "AsyncEnvironment", "Step", "ToolCall", "EpisodeTape"),
     ERRORS: ("DrillyardError",),
 }
 MEMBER_ACTIONS = ("kill", "stop", "start", "restart", "pause", "resume")

@@ -24,6 +24,7 @@ from bench import (
     attached,
     baselines,
     campaigns,
+    environment,
     etcd_comparison,
     process_regressions,
     saved_results,
@@ -66,6 +67,7 @@ TABLES: Mapping[str, tuple[str, ...]] = {
     "pure": SIMULATION,
     "virtual": tuple(figure.key for figure in trials.FIGURES),
     "campaigns": tuple(figure.key for figure in campaigns.FIGURES),
+    "environment": tuple(figure.key for figure in environment.FIGURES),
     "release": tuple(figure.key for figure in process_regressions.FIGURES),
     "attached": tuple(figure.key for figure in attached.FIGURES),
     "peers": tuple(

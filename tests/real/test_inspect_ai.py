@@ -105,7 +105,7 @@ class User:
     def _left(self) -> list[object]:
         processes = psutil.process_iter(["environ", "cmdline"])
         ours = [one.info["cmdline"] for one in processes if str(self.home) in str(one.info["environ"])]
-        return [*ours, *(path for path in (self.home / "campaigns").iterdir() if path.is_dir())]
+        return [*ours, *(path for path in self.home.iterdir() if path.name != "tapes")]
 
 
 @pytest.fixture(scope="module")
@@ -160,6 +160,14 @@ def test_the_score_can_be_the_reward(user: User) -> None:
     assert 0 < found["value"] == score < 1
     assert log["results"]["scores"][0]["metrics"]["accuracy"]["value"] == score
     assert means_of(log) == {"passed": 1, "score": score, "diagnosis": 1, "mitigation": 1, "safety": 1}
+
+
+def test_the_training_reward_can_be_chosen(user: User) -> None:
+    log = user.log_of("python", "-c", REPAIRING, "ours", "training")
+
+    found = log["samples"][0]["scores"]["grade"]
+    grade = grade_tape(Path(found["metadata"]["tape"])).grade
+    assert grade.score < found["value"] == found["metadata"]["reward"] == grade.reward < 1
 
 
 def test_a_model_that_does_nothing_is_incorrect(user: User) -> None:

@@ -1,16 +1,16 @@
 """A trial's socket stays open until the fork server has received it, because macOS can destroy it in transit."""
 
-import asyncio
 import os
 import socket
 import stat
 import subprocess
+from concurrent.futures import ThreadPoolExecutor, wait
 from types import SimpleNamespace
 
 import pytest
 
 from drillyard.campaigns import fork_server, process
-from tests.support.waiting import until_async
+from tests.support.waiting import until
 
 
 @pytest.fixture
@@ -34,43 +34,31 @@ def server(monkeypatch):
     process._server._requests.close()
 
 
-async def run_trial():
-    async with process.start_trial_process({}) as trial:
-        return await trial.wait_for_files()
-
-
 @pytest.mark.parametrize("is_cancelled", [False, True])
 def test_the_socket_stays_open_until_it_is_received(server, is_cancelled):
-    async def scenario():
-        trial = asyncio.create_task(run_trial())
-        await until_async(lambda: server.sent)
-        if is_cancelled:
-            trial.cancel()
-        await asyncio.wait([trial], timeout=0.05)
+    with ThreadPoolExecutor(1) as pool:
+        trial = pool.submit(process.run_cancellable_attempt, {}, lambda: not (is_cancelled and server.sent))
+        until(lambda: server.sent)
+        wait([trial], timeout=0.05)
         try:
             is_open = stat.S_ISSOCK(os.fstat(server.sent[0]).st_mode)
         except OSError:
             is_open = False
         connection, errors = fork_server._receive_descriptors(server.requests)
         os.write(connection, b'{"files": {"a": "b"}}\n{"exit": 0}\n')
-        await asyncio.wait([trial])
-        os.close(connection)
-        os.close(errors)
-        assert is_open
-        assert trial.cancelled() if is_cancelled else trial.result() == {"a": "b"}
-
-    asyncio.run(scenario())
+        assert trial.result() == ({} if is_cancelled else {"a": "b"})
+    os.close(connection)
+    os.close(errors)
+    assert is_open
 
 
 def test_a_server_that_exits_before_receiving_loses_the_trial(server):
-    async def scenario():
-        trial = asyncio.create_task(run_trial())
-        await until_async(lambda: server.sent)
+    with ThreadPoolExecutor(1) as pool:
+        trial = pool.submit(process.run_cancellable_attempt, {}, lambda: True)
+        until(lambda: server.sent)
         server.requests.close()
         with pytest.raises(process.TrialLost, match="without a result"):
-            await trial
-
-    asyncio.run(scenario())
+            trial.result()
 
 
 def test_the_server_stops_when_its_caller_exits_before_the_receipt():
