@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from drillyard.access import ClusterAccess
 
 
-@action(effects=["maintain"])
+@action(effects=["maintain"], is_additive=True)
 async def grow_disk(cluster: ClusterAccess, member: StoreName) -> str:
     """Enlarge the disk of a store that is low on space.
 

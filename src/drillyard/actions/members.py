@@ -44,7 +44,7 @@ def _named_member(arguments: Mapping[str, Any], members: Sequence[str]) -> list[
     return [str(arguments.get("member"))]
 
 
-@action(effects=["start {member}"], states=DOWN_STATES, is_repair=True, command=RESTORING_COMMAND)
+@action(effects=["start {member}"], states=DOWN_STATES, is_repair=True, is_additive=True, command=RESTORING_COMMAND)
 async def start(cluster: ClusterAccess, member: MemberName) -> MemberRow:
     """Start a member that is not running.
 
@@ -66,7 +66,7 @@ async def restart(cluster: ClusterAccess, member: MemberName) -> MemberRow:
     return await _run_member_operation(cluster, "restart", member)
 
 
-@action(effects=["maintain"], states=("paused",), is_repair=True, command=RESTORING_COMMAND)
+@action(effects=["maintain"], states=("paused",), is_repair=True, is_additive=True, command=RESTORING_COMMAND)
 async def resume(cluster: ClusterAccess, member: MemberName) -> MemberRow:
     """Resume a paused member (SIGCONT)."""
     return await _run_member_operation(cluster, "resume", member)
@@ -204,7 +204,7 @@ async def scale(
     return await scale(cluster, ClusterSize(pd, tikv), timeout_s)
 
 
-@action(effects=["add-store"], operates=True)
+@action(effects=["add-store"], operates=True, is_additive=True)
 async def add_stores(
     cluster: ClusterAccess, tikv: Annotated[int, "target number of TiKV members, including the existing ones"]
 ) -> list[str]:

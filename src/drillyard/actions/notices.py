@@ -20,7 +20,7 @@ async def notices(cluster: ClusterAccess) -> list[dict[str, Any]]:
     return [{"ago_s": round(cluster.clock.now() - at), "text": text} for at, text in read(cluster)]
 
 
-@action(effects=["maintain"])
+@action(effects=["maintain"], is_additive=True)
 async def post_notice(
     cluster: ClusterAccess,
     text: Annotated[str, "text of the notice"],

@@ -81,6 +81,7 @@ class Action:
     operates: bool = False  # the action starts or stops members
     effects: tuple[Declaration, ...] = ()  # what the action changes; required unless it is read-only
     takes_down: TakesDown | None = None  # which members it takes down, for calls whose cost was not predicted
+    is_additive: bool = False  # the action neither removes, overwrites nor disrupts anything
     load_warning: str = ""  # the `ActionCost.load_warning` of an action without a `cost` function
 
     @property
@@ -141,6 +142,7 @@ def action(
     operates: bool = False,
     effects: Sequence[Declaration] = (),
     takes_down: TakesDown | None = None,
+    is_additive: bool = False,
     load_warning: str = "",
 ) -> Callable[[Run], Action]:
     return lambda run: Action(
@@ -155,6 +157,7 @@ def action(
         operates or command is not None,
         tuple(effects),
         takes_down,
+        is_additive,
         load_warning,
     )
 

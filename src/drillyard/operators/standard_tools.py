@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import asdict
 from typing import Any
 
-from drillyard.actions.executor import available_actions, undo
+from drillyard.actions.executor import available_actions
 from drillyard.actions.requests import ActionResult, Outcome
 from drillyard.actions.table import Action, action_named
 from drillyard.inputs.documents import parse_json
@@ -66,7 +66,7 @@ def _action_to_tool(action: Action) -> Tool:
     if action.changes:
         properties["reason"] = _string_schema("why")
     required = tuple(parameter.name for parameter in action.parameters if parameter.is_required)
-    may_destroy = action.cost is not None or action is undo
+    may_destroy = action.changes and not action.is_additive
     about = " ".join(action.help.split())
     return Tool(action.python_name, about, properties, required, not action.changes, may_destroy)
 

@@ -14,7 +14,7 @@ class Tool:
     properties: Mapping[str, Any] = field(default_factory=dict)
     required: tuple[str, ...] = ()
     is_reading: bool = False
-    may_destroy: bool = False
+    may_destroy: bool = False  # the tool's changes to the cluster are not purely additive, as MCP defines it
 
     @property
     def schema(self) -> dict[str, Any]:

@@ -57,16 +57,9 @@ def test_tool_annotations_and_schemas() -> None:
             assert tools["members"].annotations.read_only_hint
             assert not tools["start"].annotations.read_only_hint
             destructive = {name for name, tool in tools.items() if tool.annotations.destructive_hint}
-            assert destructive >= {
-                "remove_store",
-                "set",
-                "remove_scheduler",
-                "end_transactions",
-                "kill",
-                "scale",
-                "undo",
-            }
-            assert not destructive & {"start", "resume", "evict_leaders", "members"}
+            changing = {name for name, tool in tools.items() if not tool.annotations.read_only_hint}
+            assert destructive == changing - {"start", "resume", "add_stores", "grow_disk", "post_notice"}
+            assert destructive >= {"kill", "undo", "compact", "etcd_defragment", "evict_leaders"}
             assert tools["scale"].input_schema["required"] == []
             assert tools["start"].input_schema["required"] == ["member"]
             assert "diagnose" not in tools
