@@ -26,6 +26,8 @@ def _declare_for_openai_strict(tool: Tool) -> Json:
     properties = _simplify_properties(tool)
     for name in properties.keys() - tool.required:
         properties[name]["type"] = [properties[name]["type"], "null"]
+        if "enum" in properties[name]:
+            properties[name]["enum"] = [*properties[name]["enum"], None]
     schema = tool.schema | {"properties": properties, "required": list(properties)}
     return _declare_standard(tool) | {"parameters": schema, "strict": True}
 

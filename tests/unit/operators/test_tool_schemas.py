@@ -8,6 +8,7 @@ import pytest
 from jsonschema import Draft202012Validator
 
 from drillyard.actions.executor import ActionExecutor
+from drillyard.drills.rulesets.shift import tools as shift_tools
 from drillyard.health.causes.catalogue import CAUSES
 from drillyard.operators.session import OperatorSession
 from drillyard.operators.standard_tools import action_tools, trial_tools
@@ -71,6 +72,13 @@ def test_openai_strict():
         assert len(schema.get("enum", ())) <= 250
         if "object" in schema["type"]:
             assert (schema["required"], schema["additionalProperties"]) == (list(schema["properties"]), False)
+
+
+def test_every_optional_argument_can_be_null_in_strict_mode():
+    for tool in (*TOOLS, *shift_tools.TOOLS):
+        for name, schema in DIALECTS["openai-strict"](tool)["parameters"]["properties"].items():
+            assert Draft202012Validator(schema).is_valid(None) is (name not in tool.required), (tool.name, name)
+            assert None not in tool.properties[name].get("enum", ())
 
 
 def test_gemini():
