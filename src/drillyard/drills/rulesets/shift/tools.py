@@ -7,6 +7,7 @@ descriptions say what a tool does, and never when to use it.
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Mapping
 from typing import Any
 
@@ -145,6 +146,21 @@ TOOLS = (
 )
 _TOOLS_BY_NAME = {tool.name.replace("_", "-"): tool for tool in TOOLS}
 
+_TOOL_BY_ACTION = {  # how an error message refers to the tool that does an action's work
+    **{action: f"`{tool.replace('-', '_')}`" for tool, action in _SAME_ARGUMENTS.items()},
+    **{action: f"`host` with show={view}" for view, action in _HOST_VIEWS.items()},
+    **dict.fromkeys(("store-config", "set-store-config"), "`store_api`"),
+    **dict.fromkeys(("pd-get", "pd-send"), "`pd_api`"),
+    **dict.fromkeys((*_SERVICE_COMMANDS, "kill"), "`service`"),
+    "add-stores": "`add_store`",
+}
+_QUOTED_ACTION = re.compile(r"the `([a-z-]+)` action|`([a-z-]+)`")
+
+
+def name_tools_in(message: str) -> str:
+    """Reword an action's error message, so that it names a shift's tools instead of other actions."""
+    return _QUOTED_ACTION.sub(lambda found: _TOOL_BY_ACTION.get(found[1] or found[2], found[0]), message)
+
 
 def explain_refusal(action: str, arguments: Mapping[str, Any], *, is_person: bool) -> str:
     """Return why a shift does not allow this call to an action, or "" if it does."""
@@ -192,6 +208,8 @@ def to_action(name: str, arguments: Mapping[str, Any], store_count: int) -> Call
                     "POST needs the path /config and one setting", 'use a body such as {"log.level": "info"}'
                 )
             [(setting, value)] = body.items()
+            if value is None:
+                raise BadInput("a running store's setting cannot be null", "give its new value")
             value = json.dumps(value) if isinstance(value, bool) else value
             return "set-store-config", {"member": given["member"], "setting": setting, "value": value}
         case "host", _:

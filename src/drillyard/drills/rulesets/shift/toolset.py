@@ -44,7 +44,8 @@ class _PlainToolHandler(ToolHandler):
             store_count = sum(member.startswith("tikv") for member in session.members)
             answer = await session.call(*tools.to_action(name, arguments, store_count), reason)
             has_failed = answer.outcome is not Outcome.DONE
-            result = ToolResult(answer.why if has_failed else answer.value, has_failed, answer.truncated)
+            value = tools.name_tools_in(answer.why) if has_failed else answer.value
+            result = ToolResult(value, has_failed, answer.truncated)
         status = {"time": format_clock(session.clock()), "unread_pages": len(session.pages) - self._pages_read}
         return replace(result, value=status | {"error" if result.is_error else "result": result.value})
 
