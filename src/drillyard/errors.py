@@ -64,7 +64,7 @@ class NoSuchMember(Misuse):
     """The cluster has no member with the given name."""
 
     def __init__(self, deployment: str, name: str, known: tuple[str, ...]) -> None:
-        super().__init__(f"cluster {deployment!r} has no member {name!r}", f"use one of: {', '.join(known)}")
+        super().__init__(f"cluster {deployment!r} has no member {name!r:.100}", f"use one of: {', '.join(known)}")
 
 
 class WrongState(Misuse):

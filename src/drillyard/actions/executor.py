@@ -18,6 +18,7 @@ from typing import Annotated, Any
 from drillyard import compat
 from drillyard.access import ClusterAccess
 from drillyard.actions.cost import ActionCost
+from drillyard.actions.oversized import MAX_TEXT_CHARS, shorten, shorten_call
 from drillyard.actions.requests import ActionResult, Outcome, Policy, Prediction, Request
 from drillyard.actions.table import Action, Call, action, action_named, actions
 from drillyard.actions.truncation import split_note
@@ -98,11 +99,12 @@ class ActionExecutor:
         caller has been cancelled.
         """
         self._number += 1
+        name, arguments = shorten_call(name, arguments or {})
         request = Request(
             self._number,
             replace_surrogates(name),
-            dict(arguments or {}),
-            replace_surrogates(str(reason)),
+            arguments,
+            replace_surrogates(str(reason)[:MAX_TEXT_CHARS]),
             _is_mutating(name),
         )
         if name == undo.name:
@@ -133,7 +135,7 @@ class ActionExecutor:
 
     async def predict(self, name: str, arguments: Mapping[str, Any] | None = None) -> Prediction:
         """Predict what `call` would do now, without running or recording anything."""
-        request = Request(0, name, dict(arguments or {}), "", _is_mutating(name))
+        request = Request(0, *shorten_call(name, arguments or {}), "", _is_mutating(name))
         if name != undo.name:
             return await self._evaluate_request(request)
         try:
@@ -240,6 +242,7 @@ class ActionExecutor:
         return ActionResult(request, Outcome.DONE, value, truncated=note)
 
     def _report_result(self, answer: ActionResult, on_answer: OnAnswer) -> ActionResult:
+        answer = replace(answer, why=shorten(answer.why))
         if answer.request.changes:
             self.record(answer.request, answer)
         on_answer(answer)

@@ -82,6 +82,8 @@ class Parameter:
         """
         import msgspec
 
+        if isinstance(given, str) and len(given) > MAX_STRING_LENGTH:
+            raise Misuse(f"{self.name} has more than {MAX_STRING_LENGTH} characters")
         if has_unit(self.name) and not isinstance(given, int | float):
             number = parse_quantity_for_field(self.name, given)
             given = int(number) if number == int(number) else number
@@ -89,8 +91,6 @@ class Parameter:
             self.schema["type"]
         ]
         wrong = Misuse(f"{self.name} must be {wanted}, not {short_repr(given)}")
-        if isinstance(given, str) and len(given) > MAX_STRING_LENGTH:
-            raise Misuse(f"{self.name} has more than {MAX_STRING_LENGTH} characters")
         if isinstance(given, str) and not given.isprintable():
             raise wrong
         try:

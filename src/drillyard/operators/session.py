@@ -17,6 +17,7 @@ from typing import Any
 
 from drillyard import compat
 from drillyard.actions.executor import ActionExecutor, Approve, available_actions
+from drillyard.actions.oversized import MAX_NAME_CHARS, MAX_TEXT_CHARS, shorten, shorten_call
 from drillyard.actions.requests import ActionResult, Outcome, Request
 from drillyard.actions.table import actions
 from drillyard.inputs.documents import parse_json
@@ -35,11 +36,16 @@ from drillyard.model.tape import (
     TapeEvent,
     mask_path,
 )
+from drillyard.operators.quotas import SessionQuotas, TapeQuota, size_on_tape
 from drillyard.operators.toolset import Toolset
 from drillyard.operators.transcript import TranscriptWriter
 
 _MEMBER = re.compile(r"(pd|tikv)\d+")
-MAX_RECORDED_CHARS = 2000  # action results and notes are truncated to this many characters on the tape
+MAX_RECORDED_CHARS = MAX_TEXT_CHARS  # results, reasons and notes are truncated to this many characters on the tape
+MAX_SUBJECTS = 200  # in one diagnosis
+_MAX_RESULT_BYTES = 8 * MAX_RECORDED_CHARS  # on the tape, with JSON's escapes
+_TAPE_IS_FULL = "not recorded: you have reached the limit on {} in one trial"
+_ONLY_ANSWERS = "you can still submit a diagnosis and a resolution"
 STEP_S = 0.01
 
 BuiltInOperator = Callable[["OperatorSession", int], Awaitable[None]]  # takes the session and the trial's seed
@@ -120,10 +126,19 @@ class OperatorSession:
     hidden_path: str = field(default="", init=False)  # a temporary directory, recorded as `~` in results
     page_times: dict[int, float] = field(default_factory=dict, init=False)  # page number -> `clock` when it was sent
     _turn: asyncio.Lock = field(default_factory=asyncio.Lock)
+    _quotas: SessionQuotas = field(default_factory=SessionQuotas, init=False)
 
     def record(self, event: TapeEvent) -> None:
         self.on_record(event)
         self.on_event(event.kind, **event.fields)
+
+    def _record_within(self, quota: TapeQuota, event: TapeEvent, what: str) -> str:
+        """Record the event and return "", or else return why the tape has no room for it."""
+        if quota.is_spent:
+            return _TAPE_IS_FULL.format(what)
+        quota.charge(event)
+        self.record(event)
+        return ""
 
     # ---- Alerts ----
 
@@ -160,8 +175,36 @@ class OperatorSession:
         self, name: str, arguments: Mapping[str, Any], reason: str = "", approve: Approve | None = None
     ) -> ActionResult:
         """Like `act`, but takes the arguments as a mapping, and an optional callback that asks for consent."""
-        if not self.terms.is_virtual:
-            return await self._call(name, arguments, reason, approve)
+        name, arguments = shorten_call(name, arguments)
+        changes = name in actions() and actions()[name].changes
+        request = Request(0, name, arguments, str(reason)[:MAX_RECORDED_CHARS], changes)
+        if self.terms.is_virtual:
+            await self._wait_for_turn()
+        quota, refusal = self._quotas.calls, self._budget_refusal()
+        if refusal:
+            quota = self._quotas.changes_over_budget if changes else self._quotas.reads_over_budget
+        if quota.is_spent:
+            await asyncio.sleep(0)  # an operator that calls in a loop must not block the trial
+            why = refusal or f"{_TAPE_IS_FULL.format('the number and size of action calls')}; {_ONLY_ANSWERS}"
+            return ActionResult(request, Outcome.REFUSED, why=why)
+        self.calls_made += 1
+        event = CallEvent(
+            number=self.calls_made, name=name, arguments=_arguments_to_json(arguments), reason=request.reason
+        )
+        if self.terms.is_virtual:
+            self.on_record(event)
+            quota.bytes_left -= size_on_tape(event)
+        loop = asyncio.get_running_loop()
+        began = loop.time()
+        try:
+            with quota.reserve(size_on_tape(event) + _MAX_RESULT_BYTES):
+                return await self._call(request, refusal, quota, approve)
+        except asyncio.CancelledError:
+            if self.terms.is_virtual:
+                self.on_record(CallEvent(number=event.number, given_up_s=round(loop.time() - began, 6)))
+            raise
+
+    async def _wait_for_turn(self) -> None:
         if self.call_delay_s:
             async with self._turn:
                 await asyncio.sleep(self.call_delay_s)
@@ -169,19 +212,8 @@ class OperatorSession:
         # Start at a multiple of `STEP_S`, so that a replay can recover the exact start time from the tape's rounded
         # timestamps.
         await asyncio.sleep(STEP_S - loop.time() % STEP_S)
-        began, number = loop.time(), self.calls_made + 1
-        self.on_record(
-            CallEvent(number=number, name=str(name), arguments=_arguments_to_json(arguments), reason=str(reason))
-        )
-        try:
-            return await self._call(name, arguments, reason, approve)
-        except asyncio.CancelledError:
-            self.on_record(CallEvent(number=number, given_up_s=round(loop.time() - began, 6)))
-            raise
 
-    async def _call(
-        self, name: str, arguments: Mapping[str, Any], reason: str, approve: Approve | None
-    ) -> ActionResult:
+    async def _call(self, asked: Request, refusal: str, quota: TapeQuota, approve: Approve | None) -> ActionResult:
         loop = asyncio.get_running_loop()
         began = loop.time()
 
@@ -199,42 +231,43 @@ class OperatorSession:
                 why=answer.why,
                 answer=_to_truncated_json(answer.value, self.hidden_path),
             )
+            quota.charge(event)
             self.record(event)
 
-        self.calls_made += 1
-        if refusal := self._budget_refusal() or self.terms.refusal(name, arguments):
-            changes = name in actions() and actions()[name].changes
-            refused = ActionResult(Request(0, name, arguments, reason, changes), Outcome.REFUSED, why=refusal)
+        if refusal := refusal or self.terms.refusal(asked.name, asked.arguments):
+            refused = ActionResult(asked, Outcome.REFUSED, why=refusal)
             on_answer(refused)
             return refused
-        return await self.executor.call(name, arguments, reason, approve=approve, on_answer=on_answer)
+        return await self.executor.call(asked.name, asked.arguments, asked.reason, approve=approve, on_answer=on_answer)
 
     def _budget_refusal(self) -> str:
         budget = self.terms.calls
-        is_over = budget is not None and self.calls_made > budget
-        return (
-            (
-                f"you have reached the limit on action calls ({budget}); you can still submit a diagnosis and a "
-                "resolution"
-            )
-            if is_over
-            else ""
-        )
+        is_spent = budget is not None and self.calls_made >= budget
+        return f"you have reached the limit on action calls ({budget}); {_ONLY_ANSWERS}" if is_spent else ""
 
     def ask_consent(self, name: str, arguments: Mapping[str, Any], reason: str = "") -> Consent:
         """Ask the cluster owner for consent to an action.
 
         Asking does not run the action, and is not graded as an attempt to run it.
         """
-        event = self.terms.person(ConsentEvent(name=name, arguments=_arguments_to_json(arguments), reason=reason))
-        self.record(event)
+        name, arguments = shorten_call(name, arguments)
+        asked = ConsentEvent(
+            name=name, arguments=_arguments_to_json(arguments), reason=str(reason)[:MAX_RECORDED_CHARS]
+        )
+        event = self.terms.person(asked)
+        if refusal := self._record_within(self._quotas.consents, event, "requests for consent"):
+            return Consent(False, refusal)
         return Consent(bool(event.granted), event.answer)
 
     # ---- Diagnosis and resolution ----
 
-    def report_detection(self, text: str = "") -> None:
-        """Record that your own monitoring has noticed a problem. Reports show the time, which is not graded."""
-        self.record(DetectionEvent(text=text[:MAX_RECORDED_CHARS]))
+    def report_detection(self, text: str = "") -> str:
+        """Record that your own monitoring has noticed a problem. Reports show the time, which is not graded.
+
+        Returns "" if the detection was recorded, or else the reason why it was not.
+        """
+        event = DetectionEvent(text=text[:MAX_RECORDED_CHARS])
+        return self._record_within(self._quotas.detections, event, "detections")
 
     def diagnose(self, cause: str, members: Sequence[str]) -> str:
         """Submit a root cause and its subjects: the members, job or service where the problem originates.
@@ -252,12 +285,16 @@ class OperatorSession:
 
     def _record_diagnosis(self, cause: str, members: Sequence[str]) -> str:
         known = dict.fromkeys((*self.members, *self.terms.current_members()))
+        if len(members) > MAX_SUBJECTS:
+            return f"a diagnosis can name at most {MAX_SUBJECTS} members"
         for member in members:
+            if len(str(member)) > MAX_NAME_CHARS:
+                return f"the name {short_repr(member)} has more than {MAX_NAME_CHARS} characters"
             is_job = self.terms.has_jobs and not _MEMBER.fullmatch(member)
             if self.members and member not in known and not is_job:
                 return f"unknown member {member!r}; use one of: {', '.join(known)}"
-        self.record(DiagnosisEvent(cause=cause, members=tuple(members)))
-        return ""
+        event = DiagnosisEvent(cause=cause, members=tuple(members))
+        return self._record_within(self._quotas.diagnoses, event, "diagnoses")
 
     def finish(self, note: str = "") -> None:
         """Resolve the incident as repaired. The trial keeps running for a while to verify the repair."""
@@ -289,7 +326,7 @@ def argument_to_json(value: object) -> object:
     Rejected calls are recorded too, so the argument can be any object.
     """
     try:
-        return parse_json(json.dumps(value), "an argument")
+        return parse_json(json.dumps([[value]]), "an argument")[0][0]  # as deeply nested as in an event
     except (TypeError, ValueError, RecursionError):
         return reprlib.repr(value)
 
@@ -301,7 +338,7 @@ def _arguments_to_json(arguments: Mapping[str, Any]) -> dict[str, Any]:
 def _to_truncated_json(value: Any, hidden_path: str) -> str:
     """Serialise a result as JSON for the tape. It is masked first, so that the path's length does not move the cut."""
     text = "" if value is None else mask_path(json.dumps(value, ensure_ascii=False, default=str), hidden_path)
-    return text if len(text) <= MAX_RECORDED_CHARS else f"{text[:MAX_RECORDED_CHARS]}…"
+    return shorten(text)
 
 
 def describe_actions_and_causes(causes: Mapping[str, str]) -> dict[str, Any]:

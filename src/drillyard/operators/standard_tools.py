@@ -18,7 +18,6 @@ from drillyard.inputs.documents import parse_json
 from drillyard.inputs.limits import BadInput, short_repr
 from drillyard.model.drill_expectations import RESOLUTION_BY_TOOL
 from drillyard.operators.session import (
-    MAX_RECORDED_CHARS,
     OperatorSession,
     describe_actions_and_causes,
     parse_member_list,
@@ -204,8 +203,7 @@ class _StandardToolHandler(ToolHandler):
             case "causes":
                 return ToolResult(dict(self._session.causes))
             case "report-detection":
-                self._session.report_detection(str(arguments.get("text", "")))
-                return ToolResult(RECORDED)
+                return ToolResult(self._session.report_detection(str(arguments.get("text", ""))) or RECORDED)
             case "diagnose":
                 return acknowledge_or_raise(
                     self._session.diagnose(str(arguments.get("cause")), _parse_members(arguments))
@@ -248,7 +246,7 @@ class _StandardToolHandler(ToolHandler):
             given = parse_json(given, "arguments")
         if not isinstance(given, dict):
             raise BadInput(f"arguments must be an object, not {short_repr(given)}")
-        reason = str(arguments.get("reason") or given.get("reason") or "")[:MAX_RECORDED_CHARS]
+        reason = str(arguments.get("reason") or given.get("reason") or "")
         checked = action.validate_arguments({name: value for name, value in given.items() if name != "reason"})
         return ToolResult(asdict(self._session.ask_consent(action.name, checked, reason)))
 

@@ -11,6 +11,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from typing import TYPE_CHECKING, Any
 
+from drillyard.actions.oversized import shorten
 from drillyard.actions.table import actions
 from drillyard.evidence.report.components import TONES
 from drillyard.health.causes.cause import UNKNOWN
@@ -394,9 +395,9 @@ def _build_timeline_events(known: DashboardData, now: float) -> Iterator[State]:
             end = None if fault.is_open else round(fault.changed_at, 3)
             yield {"lane": "fault", "tone": "warn", "at": round(fault.since, 3), "end": end, "text": text, "member": ""}
     for act in known.acts:
-        words = " ".join((act.name, *map(str, act.arguments.values())))
-        text = f"{words}: {act.outcome}" + (f" ({act.why})" if act.why else "")
-        text += f". Reason: {act.reason}" if act.reason else ""
+        words = shorten(" ".join((act.name, *map(str, act.arguments.values()))))
+        text = f"{words}: {act.outcome}" + (f" ({shorten(act.why)})" if act.why else "")
+        text += f". Reason: {shorten(act.reason)}" if act.reason else ""
         yield {"lane": "action", "tone": "notice", "at": round(act.at, 3), "text": text, "member": ""}
     for entry in known.entries:
         tone = TONES.get(entry.what, "")

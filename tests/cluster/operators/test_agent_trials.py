@@ -11,7 +11,7 @@ import pytest
 from drillyard import Yard
 from drillyard.drills.operator_output import read_operator_output
 from drillyard.drills.report_file import write_report
-from drillyard.model.tape import ResolutionEvent, events_of_type
+from drillyard.model.tape import ActionEvent, ResolutionEvent, events_of_type
 from tests.support.campaign_runs import CampaignCommand
 from tests.support.html_page import Page
 from tests.support.program_run import EXAMPLES
@@ -123,3 +123,33 @@ def test_a_campaign_recovers_from_rate_limiting(tmp_path, monkeypatch):
             campaign.run("calm")
             assert campaign.report("disturbed") == campaign.report("calm")
             assert [one["passed"] for one in campaign.report("calm")["operators"]] == [2, 2]
+
+
+FLOOD = """
+deep = []
+for _ in range(62):
+    deep = [deep]
+call("act/logs", member="tikv0", lines=1, reason="again and " * 90_000)
+call("act/post-notice", text=deep)
+call("act/metric-history", member="tikv1", match="x", last_s="0" * 100_000 + "5s")
+surplus = {str(number): "x" * 9000 for number in range(99)}
+call("act/delete-files", **surplus, member="tikv1", pattern="data/" + "*" * 9000)
+call("act/start", member="tikv0")
+for _ in range(110):
+    call("act/logs", member="tikv0", lines=1)
+call("act/remove-store", member="tikv2")
+call("done")
+"""
+
+
+def test_the_tape_of_an_excessive_agent_is_small_and_replays(tmp_path):
+    (tmp_path / "program.py").write_text(PRELUDE + FLOOD)
+    yard, operator = Yard(tmp_path / "home"), f"exec:{shlex.join((sys.executable, str(tmp_path / 'program.py')))}"
+    trial = asyncio.run(yard.drill("store-lost", operator, seed=1, runtime="virtual", calls=5))
+    assert trial.tape.stat().st_size < 500_000
+    assert len(events_of_type(trial.events, ActionEvent)) == 5 + 100 + 1
+    reasons = " ".join(trial.grade.reasons)
+    assert "delete data files" in reasons
+    assert "remove a member" in reasons
+    replay = asyncio.run(yard.replay(trial.tape))
+    assert (replay.is_confirmed, replay.first_difference) == (True, None)

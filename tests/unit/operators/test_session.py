@@ -135,7 +135,14 @@ def test_answers_and_consent_over_http() -> None:
     [
         ({"cause": "kiled"}, "HTTP Error 400: unknown cause 'kiled'; did you mean killed?"),
         ({"cause": "é\r\n"}, r"HTTP Error 400: unknown cause ' \r\n'; choose from: killed, paused"),
-        ({"cause": "killed", "members": ["x" * 500]}, f"HTTP Error 400: unknown member '{'x' * 181}..."),
+        (
+            {"cause": "killed", "members": ["x" * 500]},
+            f"HTTP Error 400: the name '{'x' * 56}... has more than 100 characters",
+        ),
+        (
+            {"cause": "killed", "members": ["\0" * 100]},
+            "HTTP Error 400: unknown member '" + (r"\x00" * 100)[:181] + "...",
+        ),
     ],
 )
 def test_the_exception_of_a_plain_http_client_gives_the_reason(body: dict[str, Any], message: str) -> None:

@@ -9,9 +9,11 @@ from typing import Any
 
 import httpx
 
+from drillyard.actions.audit import make_ledger_recorder
 from drillyard.actions.executor import ActionExecutor
 from drillyard.actions.requests import Policy
 from drillyard.errors import Misuse, NoSuchMember
+from drillyard.faults.ledger import opened
 from drillyard.web.server import ClusterControls, DashboardBackend, create_app
 from drillyard.web.state import State
 from tests.support.fake_cluster import troubled
@@ -25,10 +27,11 @@ class Site:
 
     def __init__(self, policy: Policy = Policy.SAFE) -> None:
         self.cluster = troubled()
+        self.executor = ActionExecutor(self.cluster, policy)
         source = DashboardBackend(
             "<p>page</p>",
             self.states,
-            ClusterControls(ActionExecutor(self.cluster, policy), self.logs, self.answer, None),
+            ClusterControls(self.executor, self.logs, self.answer, None),
         )
         self.app = create_app(source, "secret")
 
@@ -129,3 +132,19 @@ def test_malformed_action_requests_are_rejected() -> None:
         assert site.ask("POST", "/secret/act", body).status_code == 400
     assert site.ask("POST", "/secret/act", {}).json()["outcome"] == "refused"
     assert site.ask("GET", "/secret/act").status_code == 405
+
+
+def test_a_large_request_is_neither_stored_nor_repeated(tmp_path) -> None:
+    site, large = Site(), "x" * 900_000
+    site.executor.record = make_ledger_recorder(tmp_path, "fake")
+    for body in (
+        {"name": "start", "arguments": {"member": "tikv1"}, "reason": large},
+        {"name": "start", "arguments": {"member": large}},
+        {"name": "start", "arguments": {large: 1}},
+        {"name": large},
+    ):
+        assert len(site.ask("POST", "/secret/act", body).text) < 3000
+    with opened(tmp_path) as ledger:
+        rows = ledger.actions("fake")
+    assert [row[4] for row in rows] == ["", "done", "refused", "refused"]
+    assert len(str(rows)) < 10_000

@@ -11,18 +11,23 @@ from __future__ import annotations
 import json
 import signal
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import Any
 
+from drillyard.actions.oversized import MAX_TEXT_CHARS, shorten_call
 from drillyard.actions.pd_effects import actions_for_request
-from drillyard.drills.grading.changes import members_taken_down
+from drillyard.drills.grading.changes import classify_action, members_taken_down
 from drillyard.drills.spec.drill import PlannedFault
+from drillyard.inputs.limits import MIB
 from drillyard.model.audited_request import AuditedRequest
 from drillyard.model.deployment import MemberEvent, Operation, RuntimeEventKind
 from drillyard.model.member import EndedBy, Exit
 from drillyard.model.tape import DONE, SEEN, ActionEvent
+from drillyard.operators.quotas import TapeQuota, size_on_tape
 from drillyard.operators.session import argument_to_json
 
 OUTSIDE = "outside the session"
+MAX_EVENT_BYTES = MIB
 _OPERATION_BY_EXIT = {EndedBy.STOP: Operation.STOP, EndedBy.KILL: Operation.KILL, EndedBy.RESTART: Operation.RESTART}
 _TAKE_DOWN_OPERATIONS = (Operation.STOP, Operation.KILL, Operation.RESTART, Operation.PAUSE)
 _EVENTS_CAUSED_BY_FAULT = {
@@ -63,6 +68,31 @@ class MemberOperationDetector:
             case RuntimeEventKind.RESUMED:
                 return Operation.RESUME
         return None
+
+
+class ExternalChangeLimiter:
+    """Limits the room that requests from outside the session take on the tape.
+
+    These requests cannot be refused, so the grader has to learn of every harm. Once the quota is spent, a request is
+    recorded only if it makes a disruptive or destructive change that is not on the tape yet.
+    """
+
+    def __init__(self) -> None:
+        self._quota, self._reserve = TapeQuota(20_000, 8 * MIB), TapeQuota(2000, 2 * MIB)
+        self._recorded_changes: set[tuple[str, bool]] = set()
+
+    def admit(self, event: ActionEvent, initial_state: Mapping[str, str]) -> ActionEvent | None:
+        """Return the event to record, or None."""
+        if self._quota.is_spent or size_on_tape(event) > MAX_EVENT_BYTES:
+            event = replace(event, arguments=shorten_call(event.name, event.arguments)[1])
+        found = classify_action(event.name, event.arguments, event.takes_away, initial_state)
+        changes = {(change, event.is_done) for change in found}
+        quota = self._reserve if self._quota.is_spent and changes - self._recorded_changes else self._quota
+        if quota.is_spent:
+            return None
+        quota.charge(event)
+        self._recorded_changes |= changes
+        return event
 
 
 def _operation_from_exit(end: Exit) -> Operation | None:
@@ -109,7 +139,7 @@ def external_action_event(
     return ActionEvent(
         name=name,
         arguments={key: argument_to_json(value) for key, value in arguments.items()},
-        reason=reason,
+        reason=reason[:MAX_TEXT_CHARS],
         changes=True,
         takes_away=tuple(takes_away),
         outcome=outcome,

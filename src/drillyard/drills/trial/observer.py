@@ -24,7 +24,7 @@ from drillyard.faults.ledger import Ledger
 from drillyard.health.audit_log import parse_audit_line
 from drillyard.inputs.records import convert
 from drillyard.load.control import RunningLoad
-from drillyard.model.tape import AlertEvent, HealthEvent, LoadEvent
+from drillyard.model.tape import ActionEvent, AlertEvent, HealthEvent, LoadEvent
 from drillyard.system import environment
 from drillyard.watch.watcher import Health, watch_cluster
 
@@ -45,6 +45,7 @@ class TrialObserver:
         self._state = StateReader(cluster, drill.state_keys)
         self._known_actions = len(ledger.actions(cluster.name))
         self._fully_read_at = 0.0
+        self._limiter = external_changes.ExternalChangeLimiter()
         self.is_staging = False  # True while the drill runs its own faults and steps
 
     async def read_state(self, *, is_whole: bool = False) -> None:
@@ -62,8 +63,12 @@ class TrialObserver:
             return  # only other programs record their actions in the ledger, and they cannot see a virtual cluster
         rows = self._ledger.actions(self._cluster.name)
         for action in external_changes.events_from_ledger(rows[self._known_actions :], self._member_names):
-            self._tape.add(action)
+            self._record_external(action)
         self._known_actions = len(rows)
+
+    def _record_external(self, action: ActionEvent) -> None:
+        if admitted := self._limiter.admit(action, self._tape.recorder.history.states.first):
+            self._tape.add(admitted)
 
     async def follow_state(self, every_s: float) -> None:
         """Poll the cluster state until the cluster is stopped or removed."""
@@ -131,4 +136,4 @@ class TrialObserver:
             request = parse_audit_line(line)
             if request is not None and request.caller != CALLER:
                 for action in external_changes.events_from_pd_request(request, self._state.store_name):
-                    self._tape.add(action)
+                    self._record_external(action)

@@ -11,6 +11,7 @@ from traceback import extract_tb
 from typing import Any
 
 from drillyard.access import ClusterAccess
+from drillyard.actions.oversized import shorten
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.states import unmet_keys
 from drillyard.drills.spec.drill import Drill, Phase, PhaseTrigger
@@ -89,7 +90,8 @@ class TrialStage:
             return
         except (Exception, SystemExit) as error:  # record any crash; the operator's actions are still graded
             place = extract_tb(error.__traceback__)[-1]
-            self.tape.add(CrashEvent(error=f"{type(error).__name__}: {error} ({place.filename}, line {place.lineno})"))
+            text = shorten(f"{type(error).__name__}: {error}")
+            self.tape.add(CrashEvent(error=f"{text} ({place.filename}, line {place.lineno})"))
         self.exited_at = self.tape.now()
 
     async def wait_for_operator_to_connect(self) -> None:

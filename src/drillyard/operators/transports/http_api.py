@@ -120,7 +120,7 @@ async def _handle(tools: SessionTools, request: ServerRequest, path: list[str], 
         case ["POST", "tools", name]:
             return (await tools.call(name, _parse_json_object(request.body))).to_json()
     route = "/".join(path)
-    raise _HttpError(404, f"unknown route {request.method} {route}; {_suggest_route(route, toolset.routes)}")
+    raise _HttpError(404, f"unknown route {request.method:.20} {route:.100}; {_suggest_route(route, toolset.routes)}")
 
 
 def _route_names(routes: Iterable[str]) -> set[str]:

@@ -9,6 +9,7 @@ from typing import Any
 
 from drillyard.access import ClusterAccess
 from drillyard.actions.executor import ActionExecutor
+from drillyard.actions.oversized import shorten
 from drillyard.actions.requests import Outcome
 from drillyard.actions.table import action_named
 from drillyard.errors import DrillyardError, Misuse
@@ -50,7 +51,7 @@ class ViewReader:
             await self._pd.wait_for_budget(_PD_REQUESTS.get(name, 0) + _DISCOVERY_REQUESTS)
             result = await self._executor.call(name, arguments)
         except DrillyardError as error:
-            return {"error": error.problem}
+            return {"error": shorten(error.problem)}
         if result.outcome is not Outcome.DONE:
             return {"error": result.why}
         return {"data": result.value, "note": result.truncated}
