@@ -13,7 +13,7 @@ from msgspec import json
 from drillyard import __version__
 from drillyard.campaigns.executors import TrialPool
 from drillyard.campaigns.folder import CampaignFolder, TrialAttempt
-from drillyard.campaigns.process import TrialLost
+from drillyard.campaigns.process import ResultTooLarge, TrialLost
 from drillyard.campaigns.records import FOLDER_SUITE, RESULT, CampaignPlan, TrialJob, TrialKey, TrialResult
 from drillyard.campaigns.reports.text_report import escape_unprintable, format_crash
 from drillyard.campaigns.runner import needs_retry, run_trials
@@ -125,13 +125,14 @@ class CampaignRun:
         lost, errors, unfinished = 0, Counter[str](), len(self.left)
         max_errors = MAX_CONSECUTIVE_ERRORS if max_errors is None else max_errors
 
-        def record(key: TrialKey, files: dict[str, str]) -> bool:
+        def record(key: TrialKey, outcome: tuple[dict[str, str], bool]) -> bool:
             nonlocal lost, unfinished
+            files, is_too_large = outcome
             attempts = self._attempts.setdefault(key.id, [])
             attempts.append(self._folder.add_attempt(key, attempts, files))
             on_attempt(attempts[-1], is_finished := self._is_finished(key))
             unfinished -= is_finished
-            lost = 0 if attempts[-1].result.has_tape else lost + 1
+            lost = 0 if attempts[-1].result.has_tape or is_too_large else lost + 1
             if lost == MAX_CONSECUTIVE_LOST:
                 problem = f"{lost} trials in a row could not run: {attempts[-1].result.grade.reasons[0]}"
                 raise CampaignStopped(problem, "fix the problem, then run the same command to resume")
@@ -142,12 +143,13 @@ class CampaignRun:
 
         await run_trials(self.left, partial(self._attempt, pool), record, pool.jobs)
 
-    async def _attempt(self, pool: TrialPool, key: TrialKey) -> dict[str, str]:
+    async def _attempt(self, pool: TrialPool, key: TrialKey) -> tuple[dict[str, str], bool]:
+        """Return the attempt's files, and whether they stand in for files that were too large."""
         job = self._build_job(key)
         try:
-            return await asyncio.wrap_future(pool.executor.submit(pool.attempt, job))
+            return await asyncio.wrap_future(pool.executor.submit(pool.attempt, job)), False
         except TrialLost as error:
-            return {RESULT: json.encode(void_result(job, str(error))).decode()}
+            return {RESULT: json.encode(void_result(job, str(error))).decode()}, isinstance(error, ResultTooLarge)
 
 
 def _has_operator_error(result: TrialResult) -> bool:

@@ -22,11 +22,15 @@ from drillyard.errors import Misuse, OutOfDiskSpace
 from drillyard.inputs.limits import MAX_RECORDING_BYTES, MIB
 
 CANCEL_POLL_S = 0.25
-MAX_MESSAGE_BYTES = 4 * MAX_RECORDING_BYTES
+MAX_RESULT_BYTES = 4 * MAX_RECORDING_BYTES
 
 
 class TrialLost(Exception):
     """The trial could not start, or its process or worker exited without a result. A retry may succeed."""
+
+
+class ResultTooLarge(TrialLost):
+    """The trial ran, but its files cannot be collected. This says nothing about the machine or about other trials."""
 
 
 class _ForkServer:
@@ -174,9 +178,9 @@ class TrialProcess:
         connection.settimeout(CANCEL_POLL_S if is_wanted else None)
         searched = 0
         while (end := self._unread.find(b"\n", searched)) < 0:
-            if (searched := len(self._unread)) > MAX_MESSAGE_BYTES:
+            if (searched := len(self._unread)) > MAX_RESULT_BYTES:
                 self._unread.clear()
-                raise TrialLost(f"the trial's result is larger than the limit of {MAX_MESSAGE_BYTES // MIB} MiB")
+                raise ResultTooLarge(f"the trial's files are larger than the limit of {MAX_RESULT_BYTES // MIB} MiB")
             if is_wanted and not is_wanted():
                 return None
             try:

@@ -8,6 +8,7 @@ from made_campaigns import files_of, new_passes, plan_of, run
 
 from drillyard.campaigns.campaign_run import CampaignStopped
 from drillyard.campaigns.merging import summarise
+from drillyard.campaigns.process import ResultTooLarge
 from drillyard.campaigns.reports.exports import render_junit, summary_to_json
 from drillyard.campaigns.reports.html_report import render_campaign_report
 from drillyard.campaigns.reports.text_report import format_text_report
@@ -109,3 +110,13 @@ def test_a_full_output_folder_is_named(tmp_path, monkeypatch):
     monkeypatch.setattr("os.fsync", fsync)
     with pytest.raises(OutOfDiskSpace, match=f"the disk that holds {tmp_path} is full"):
         run(tmp_path, plan_of())
+
+
+def test_oversized_results_cost_only_their_own_trials(tmp_path):
+    def attempt(job):
+        if job.operator.label == "old":
+            raise ResultTooLarge("too large")
+        return files_of(job, True)
+
+    summary = summarise([run(tmp_path, plan_of(drills=3, trials=2), attempt)])
+    assert (summary.operators["new"].total.passed, summary.operators["old"].total.void) == (6, 6)

@@ -67,3 +67,21 @@ def test_the_server_stops_when_its_caller_exits_before_the_receipt():
         with caller:
             requests.sendall(b".")  # an unread receipt turns the close into a reset
         assert fork_server._receive_descriptors(requests) == []
+
+
+def test_an_oversized_result_loses_the_trial_and_its_process_is_awaited(server, monkeypatch):
+    monkeypatch.setattr(process, "MAX_RESULT_BYTES", 100)
+
+    with ThreadPoolExecutor(1) as pool:
+        trial = pool.submit(process.run_cancellable_attempt, {}, lambda: True)
+        until(lambda: server.sent)
+        connection, errors = fork_server._receive_descriptors(server.requests)
+        os.write(connection, b'{"files": {"a": "' + b"x" * 1000)
+        until(lambda: not os.read(connection, 1000))  # the trial has been cancelled
+        os.write(connection, b'"}}\n')
+        assert not trial.done()
+        os.write(connection, b'{"exit": 0}\n')
+        with pytest.raises(process.ResultTooLarge):
+            trial.result()
+    os.close(connection)
+    os.close(errors)
