@@ -20,6 +20,7 @@ import drillyard
 from drillyard.errors import Misuse, StartRefused
 from drillyard.operators.external import supervisor
 from drillyard.operators.external.process_group import LaunchSpec, make_local_launch
+from drillyard.system.http_server import LOOPBACK
 from drillyard.system.processes import IS_LINUX
 
 IMAGE, IMAGE_VARIABLE = "python:3", "DRILLYARD_SANDBOX_IMAGE"
@@ -53,7 +54,7 @@ class NoSandbox:
         _find_executable(program)
 
     def build_launch_spec(self, words: Sequence[str], variables: Mapping[str, str], folder: Path) -> LaunchSpec:
-        return make_local_launch(words, {**os.environ, **variables}, folder)
+        return make_local_launch(words, bypass_proxy({**os.environ, **variables}), folder)
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,7 +142,7 @@ class Bubblewrap:
             *("--dir", here, "--chdir", here, "--", str(self._program), *words[1:]),
         )
         own = {"PATH": f"{self._program.parent}:{SYSTEM_PATH}:{Path(PD_CTL).parent}", "HOME": TMP, "LANG": "C.UTF-8"}
-        return make_local_launch(command, {**own, **self._shared.variables, **variables}, folder)
+        return make_local_launch(command, bypass_proxy({**own, **self._shared.variables, **variables}), folder)
 
 
 class ContainerSandbox:
@@ -162,7 +163,7 @@ class ContainerSandbox:
         inner = str(shutil.copy(supervisor.__file__, folder))
         # Skip the system directories, because the image provides its own.
         shown = _drop_nested_paths({*self._shared.paths, folder}, [Path(one) for one in _SYSTEM])
-        passed = {**self._shared.variables, **variables}
+        passed = bypass_proxy({**self._shared.variables, **variables}, is_forced=True)
         mounts = [(str(path), str(path)) for path in shown]
         if IS_LINUX and (pd_ctl := shutil.which("pd-ctl")):
             mounts.append((pd_ctl, "/usr/local/bin/pd-ctl"))
@@ -185,6 +186,23 @@ class ContainerSandbox:
             ),
         )
         return LaunchSpec(command, {**os.environ, **passed})
+
+
+def bypass_proxy(environment: Mapping[str, str], *, is_forced: bool = IS_LINUX) -> dict[str, str]:
+    """Add the session's host and PD's to `no_proxy` and `NO_PROXY`. A proxy cannot reach them, and URLs are secret.
+
+    Set `is_forced` to do so even if no variable names a proxy, as when Docker or a `.env` file adds one later.
+    That is not the default on macOS, where Python ignores the system's proxy settings once `no_proxy` is set.
+    """
+    if not (is_forced or any(name.lower().endswith("_proxy") for name in environment)):
+        return dict(environment)
+    pd_hosts = (address.rpartition(":")[0].strip("[]") for address in environment.get("PD_ENDPOINTS", "").split(","))
+    hosts, result = (LOOPBACK, *pd_hosts), dict(environment)
+    for name, other in (("no_proxy", "NO_PROXY"), ("NO_PROXY", "no_proxy")):
+        listed = [host.strip() for host in (environment.get(name) or environment.get(other, "")).split(",")]
+        # Most clients accept the wildcard only by itself.
+        result[name] = "*" if listed == ["*"] else ",".join(dict.fromkeys(filter(None, (*listed, *hosts))))
+    return result
 
 
 def _find_executable(program: str, path: str | None = None) -> Path:
