@@ -5,7 +5,7 @@ Usage: supervisor.py FOLDER COMMAND...
 The caller holds the other end of stdin, so the group is cleaned up even if the caller is killed. FOLDER is deleted on
 exit. The command's output is copied to stderr, up to a size limit. Three kinds of line are written to stdout:
 
-- every line of the command's output that starts with `{`, whatever the size limit;
+- every line of the command's output that starts with `{`, whatever the size limit, or LINE_TOO_LONG in its place;
 - CAUGHT_UP, once for each byte on stdin, after all that the command had printed by then;
 - EXITED, followed by a JSON list of the exit code, a description of the failure, and the end of the command's stderr.
 
@@ -30,6 +30,7 @@ STDERR_TAIL_BYTES = 8 << 10
 MAX_LINE_BYTES = 4 << 20  # longer lines are not forwarded
 READ_BYTES = 1 << 20  # at least the capacity of a pipe, so that one read empties it
 CAUGHT_UP, EXITED = b"caught up\n", b"exited "
+LINE_TOO_LONG = b'{"usage": ...\n'  # reads as a usage line that was cut off, which it may have been
 
 
 def _write(descriptor: int, data: bytes) -> None:
@@ -42,7 +43,7 @@ class _Output:
     """Copies the command's output to stderr without the middle of a long one, and forwards its JSON lines."""
 
     def __init__(self, stdout: int, stderr: int) -> None:
-        self.partial_lines = {stdout: b"", stderr: b""}  # has an entry for each pipe that is still open
+        self.partial_lines = {stdout: bytearray(), stderr: bytearray()}  # has an entry for each pipe that is still open
         self.stderr_tail = b""
         self._stderr = stderr
         self._size = 0
@@ -62,9 +63,12 @@ class _Output:
                 del self.partial_lines[pipe]
 
     def _forward_lines(self, pipe: int, data: bytes) -> None:
-        *lines, rest = (self.partial_lines[pipe] + data).split(b"\n")
-        _write(1, b"".join(line + b"\n" for line in lines if line[:1] == b"{" and len(line) < MAX_LINE_BYTES))
-        self.partial_lines[pipe] = rest if len(rest) < MAX_LINE_BYTES else b"too long"
+        partial, (first, *others) = self.partial_lines[pipe], data.split(b"\n")
+        partial += first[: MAX_LINE_BYTES - len(partial)]  # a line that is too long grows no further
+        if others:
+            lines = [line for line in (bytes(partial), *others[:-1]) if line[:1] == b"{"]
+            _write(1, b"".join(line + b"\n" if len(line) < MAX_LINE_BYTES else LINE_TOO_LONG for line in lines))
+            partial[:] = others[-1]
 
     def finish(self) -> None:
         if (left_out := self._size - HEAD_BYTES - len(self._tail)) > 0:
