@@ -111,6 +111,7 @@ class TokenUsage(CampaignRecord, frozen=True):
     input_tokens: int | None = None
     output_tokens: int | None = None
     cost: float | None = None
+    is_incomplete: bool = False  # the operator may have used more than it reported
 
 
 class TrialResult(CampaignRecord, frozen=True):

@@ -10,7 +10,7 @@ from functools import cached_property
 from itertools import combinations
 from statistics import median, median_low
 
-from drillyard.campaigns.records import TAPE, TrialKey, TrialResult
+from drillyard.campaigns.records import TAPE, TokenUsage, TrialKey, TrialResult
 from drillyard.drills.grading import GradeResult
 from drillyard.drills.reports import statistics
 from drillyard.drills.reports.statistics import (
@@ -129,10 +129,19 @@ class OperatorStats:
         calls = [trial.result.calls for trial in self.trials if trial.is_counted]
         return median(calls) if calls else None
 
+    @property
+    def is_usage_incomplete(self) -> bool:
+        """True if `total_usage` is only a lower bound, because an attempt reported too little or nothing."""
+        reported = {(one.input_tokens is None, one.output_tokens is None, one.cost is None) for one in self._usages}
+        return len(reported) > 1 or any(usage.is_incomplete for usage in self._usages)
+
+    @property
+    def _usages(self) -> list[TokenUsage]:
+        return [one.usage for trial in self.trials for one in (trial.result, *(found for found, _ in trial.earlier))]
+
     def total_usage(self, name: str) -> float | None:
         """Sum a `TokenUsage` field over all attempts, or return None if no attempt reported it."""
-        results = [result for trial in self.trials for result in (trial.result, *(found for found, _ in trial.earlier))]
-        values = [value for result in results if (value := getattr(result.usage, name)) is not None]
+        values = [value for usage in self._usages if (value := getattr(usage, name)) is not None]
         if not values:
             return None
         return math.fsum(values) if name == "cost" else int(sum(values))

@@ -49,6 +49,7 @@ from drillyard.drills.reports.text_report import TapePrinter
 from drillyard.drills.trial.external_changes import OUTSIDE
 from drillyard.drills.trial.options import TrialOptions
 from drillyard.errors import Busy, DrillyardError, Misuse
+from drillyard.inputs.limits import MAX_RECORDING_BYTES
 from drillyard.model.tape import ActionEvent, CrashEvent, LoadEvent, events_of_type, first_event_of_type
 from drillyard.operations import operate, status
 from drillyard.operators.registry import Operator, OperatorOptions, create_operator
@@ -60,6 +61,9 @@ from drillyard.system.waiting import CLOCK, run_shielded
 
 HOMES, LOCK_FILE = "campaigns", "trial.lock"
 TIMELINE_LINES, TIMELINE_CHARS = 30, 160
+_PAGE_TOO_LARGE = (
+    f"<!doctype html><p>This report is too large. Create it with <code>drillyard drill report {TAPE}</code>."
+)
 PORTS_PER_TRIAL = 100  # distance between the port offsets of concurrent trials
 
 
@@ -187,7 +191,12 @@ def _build_result_files(job: TrialJob, operator: Operator, trial: run.GradedTria
         isolation=trial.trial.separation,
         grade=trial.grade,
         calls=sum(event.why != OUTSIDE for event in events_of_type(trial.events, ActionEvent)),
-        usage=TokenUsage(input_tokens=end.input_tokens, output_tokens=end.output_tokens, cost=end.cost),
+        usage=TokenUsage(
+            input_tokens=end.input_tokens,
+            output_tokens=end.output_tokens,
+            cost=end.cost,
+            is_incomplete=end.is_usage_incomplete,
+        ),
         wall_s=round(wall_s, 1),
         has_tape=True,
         is_deterministic=operator.is_built_in and job.terms.runtime == VIRTUAL.name,
@@ -200,6 +209,8 @@ def _build_result_files(job: TrialJob, operator: Operator, trial: run.GradedTria
         TAPE: trial.tape.read_text("utf-8"),
         PAGE: render_report([trial.events], [output], runbook.find_page),
     }
+    if len(files[PAGE].encode(errors="replace")) > MAX_RECORDING_BYTES:  # HTML's escapes can make text six times longer
+        files[PAGE] = _PAGE_TOO_LARGE
     for name, suffix in ((OUTPUT, operator_output.OUTPUT), (TRANSCRIPT, operator_output.TRANSCRIPT)):
         with suppress(FileNotFoundError):
             files[name] = trial.tape.with_suffix(suffix).read_text("utf-8", "replace")

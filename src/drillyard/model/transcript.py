@@ -43,6 +43,7 @@ class ProgramEnd(_Entry, frozen=True, tag="end"):
     output_tokens: int | None = None
     cost: float | None = None
     stderr_tail: str = ""
+    is_usage_incomplete: bool = False  # the program may have used more than it reported
 
 
 TranscriptEntry = Call | AgentMessage | ProgramEnd

@@ -13,7 +13,9 @@ import pytest
 from drillyard.errors import Misuse
 from drillyard.model.tape import TapeEventKind
 from drillyard.operators.external import supervisor
+from drillyard.operators.external.sandbox import bypass_proxy
 from drillyard.operators.registry import OperatorOptions, create_operator
+from drillyard.operators.transcript import TranscriptWriter
 from drillyard.operators.transports import lazy_mcp
 from drillyard.system import http_server
 from drillyard.system.processes import identity
@@ -170,3 +172,69 @@ def test_the_example_agent(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> N
     assert "tikv1 is away" in alert["content"]
     assert "not JSON" in requests[2]["messages"][-1]["content"]
     assert len((EXAMPLES / "agent.py").read_text().splitlines()) < 100
+
+
+def test_a_program_reaches_its_session_past_a_proxy(tmp_path, monkeypatch):
+    seen = []
+
+    async def proxy(request):
+        seen.append(request.target)
+        return http_server.Response(502, b"", "text/plain")
+
+    async def scenario():
+        async with http_server.run_http_server(proxy) as port:
+            monkeypatch.setenv("http_proxy", f"http://127.0.0.1:{port}")
+            await run.operate()
+
+    for name in ("no_proxy", "NO_PROXY"):
+        monkeypatch.delenv(name, raising=False)
+    code = "import os, urllib.request; urllib.request.urlopen(os.environ['DRILLYARD_SESSION'] + 'done', b'{}')"
+    run = ProgramRun(tmp_path, sys.executable, "-c", code)
+    asyncio.run(scenario())
+    assert (seen, len(run.of(TapeEventKind.CLAIM))) == ([], 1)
+
+
+@pytest.mark.parametrize(
+    ("given", "exempt"),
+    [
+        ({"HTTP_PROXY": "p"}, "127.0.0.1"),
+        ({"NO_PROXY": "a.test, 127.0.0.1"}, "a.test,127.0.0.1"),
+        ({"no_proxy": "*"}, "*"),
+        ({"all_proxy": "p", "PD_ENDPOINTS": "127.0.0.1:1,127.0.0.2:1,[::1]:1"}, "127.0.0.1,127.0.0.2,::1"),
+        ({}, None),
+    ],
+)
+def test_the_hosts_that_bypass_a_proxy(given, exempt):
+    found = bypass_proxy(given, is_forced=False)
+    assert (found.get("no_proxy"), found.get("NO_PROXY")) == (exempt, exempt)
+
+
+def run_to_end_entry(folder, code, *, is_stopped=False):
+    run, path = ProgramRun(folder, sys.executable, "-uc", code), folder / "transcript"
+    run.session.transcript = TranscriptWriter(path)
+
+    async def scenario():
+        task = asyncio.create_task(run.operate())
+        if is_stopped:
+            await run.session.is_contacted.wait()
+            await until_async(lambda: run.output.exists() and "usage" in run.output.read_text(), timeout_s=60)
+            task.cancel()
+        await asyncio.wait([task])
+
+    asyncio.run(scenario())
+    return json.loads(path.read_text().splitlines()[-1])
+
+
+PRINT_USAGE = """print('{"usage": {"input_tokens": 5}}')"""
+
+
+@pytest.mark.parametrize("is_stopped", [False, True])
+def test_the_usage_of_a_stopped_program_is_incomplete_even_if_it_exits_cleanly(tmp_path, is_stopped):
+    prelude = "import signal, sys, time; signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))"
+    end = run_to_end_entry(tmp_path, f"{prelude}; {PRINT_USAGE}; time.sleep({100 * is_stopped})", is_stopped=is_stopped)
+    assert (end["input_tokens"], end.get("is_usage_incomplete", False)) == (5, is_stopped)
+
+
+def test_an_endless_line_is_dropped_and_the_next_is_read(tmp_path):
+    end = run_to_end_entry(tmp_path, f"print('{{' * {3 * supervisor.MAX_LINE_BYTES}); {PRINT_USAGE}")
+    assert (end["input_tokens"], end["is_usage_incomplete"]) == (5, True)

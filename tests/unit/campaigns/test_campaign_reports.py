@@ -153,7 +153,7 @@ def test_priced_charges_are_in_every_format_and_move_no_csv_column(report, tmp_p
     run(tmp_path / "out", plan_of(("old",), drills=1), lambda job: files_of(job, True, charges=priced))
     assert re.search(r"^charges for actions per pass +12.5 s$", report("out", "--csv", "a.csv"), re.MULTILINE)
     row = next(csv.DictReader((tmp_path / "a.csv").read_text().splitlines()))
-    assert (list(row)[-2:], row["priced_s"]) == (["is_unavailable", "priced_s"], "12.5")
+    assert (list(row)[-3:-1], row["priced_s"]) == (["is_unavailable", "priced_s"], "12.5")
     assert json.loads(report("out", "--json"))["campaign"]["operators"][0]["mean_charges"]["priced_s"] == 12.5
 
 
@@ -288,3 +288,24 @@ def test_user_text_is_escaped_in_all_formats(text, report, tmp_path):
     assert ElementTree.parse("a.xml").find("testsuite").get("name") == row["operator"].removeprefix("'")
     assert "<script>x" not in (tmp_path / "a.html").read_text()
     assert list(summarise([tmp_path / "out"]).operators) == [text]
+
+
+@pytest.mark.parametrize(
+    ("second", "cell"),
+    [
+        (TokenUsage(input_tokens=100), "200"),
+        (TokenUsage(input_tokens=100, is_incomplete=True), "at least 200"),
+        (TokenUsage(), "at least 100"),
+    ],
+)
+def test_incomplete_usage_is_marked_in_every_format(report, tmp_path, second, cell):
+    def attempt(job):
+        return files_of(job, True, usage=TokenUsage(input_tokens=100) if job.round == 1 else second)
+
+    run(tmp_path / "out", plan_of(("new",), drills=1), attempt)
+    assert re.search(f"^input tokens +{cell}$", report("out", "--csv", "a.csv"), re.MULTILINE)
+    rows = csv.DictReader((tmp_path / "a.csv").read_text().splitlines())
+    assert [row["is_usage_incomplete"].lower() == "true" for row in rows] == [False, second.is_incomplete]
+    document = json.loads(report("out", "--json"))
+    assert problems(document) == []
+    assert document["campaign"]["operators"][0]["is_usage_incomplete"] is (cell != "200")

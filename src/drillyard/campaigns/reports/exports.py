@@ -12,7 +12,7 @@ from xml.etree.ElementTree import Element, SubElement, indent, tostring
 
 from msgspec import structs, to_builtins
 
-from drillyard.campaigns.records import TokenUsage, TrialKey
+from drillyard.campaigns.records import TrialKey
 from drillyard.campaigns.reports.text_report import (
     describe_real_servers,
     escape_unprintable,
@@ -24,14 +24,14 @@ from drillyard.drills.grading import Grade
 from drillyard.drills.reports.statistics import CHARGES, CLOCKS, OWN_DETECTION, MilestoneTimes
 
 MAX_K = 10
-USAGE_FIELDS = TokenUsage.__struct_fields__
+USAGE_FIELDS = ("input_tokens", "output_tokens", "cost")
 COLUMNS = (
     *("operator", "drill", "round", "seed", "result", *SCORES, "closing"),
     *("symptom_s", "detected_s", "diagnosed_s", "restored_s"),
     *("bad_request_s", "calls", *USAGE_FIELDS, "suite", "drill_hash", "runtime", "real_servers", "grade"),
     *("time_limit_s", "most_calls", "isolation", "version", "reasons", "attempts", "wall_s", "tape"),
     *("score", "requests_s", "goal_s", "cost_s", "allowance_s", "excess_s", "operator_detected_s", "is_unavailable"),
-    *("priced_s", "reward"),
+    *("priced_s", "is_usage_incomplete", "reward"),
 )
 _FORMULA_PREFIXES = ("=", "+", "-", "@")
 
@@ -75,6 +75,7 @@ def _stats_to_json(figures: OperatorStats, most_k: int) -> dict[str, Any]:
         "times": {name: _times_to_json(one) for name, one in total.times.items() if name != OWN_DETECTION},
         "calls": figures.median_calls,
         **{name: figures.total_usage(name) for name in USAGE_FIELDS},
+        "is_usage_incomplete": figures.is_usage_incomplete,
     }
 
 
@@ -95,7 +96,7 @@ def trial_row(trial: CampaignTrial) -> dict[str, Any]:
         **{name: at and round(at, 3) for name, at in times.items()},
         "bad_request_s": grade.bad_request_s,
         "calls": result.calls,
-        **structs.asdict(result.usage),
+        **{name: getattr(result.usage, name) for name in USAGE_FIELDS},
         "suite": result.suite,
         "drill_hash": result.drill_hash,
         "runtime": result.terms.runtime,
@@ -111,6 +112,7 @@ def trial_row(trial: CampaignTrial) -> dict[str, Any]:
         "tape": trial.tape,
         **_score_columns(grade),
         "is_unavailable": grade.is_unavailable,
+        "is_usage_incomplete": result.usage.is_incomplete,
     }
 
 

@@ -71,10 +71,6 @@ def statistics_rows(summary: CampaignSummary) -> list[list[str]]:
 
 def _statistics_column(figures: OperatorStats, k: int) -> dict[str, str]:
     total, scores = figures.total, {name: figures.score_counts(name) for name in SCORES}
-    tokens, cost = (
-        [figures.total_usage(name) for name in ("input_tokens", "output_tokens")],
-        figures.total_usage("cost"),
-    )
     return {
         "passed": format_pass_count(total),
         "pass rate": format_percent(figures.pass_rate),
@@ -86,11 +82,18 @@ def _statistics_column(figures: OperatorStats, k: int) -> dict[str, str]:
         "median time to diagnose": format_median(total.times["diagnosed"]) if total.counted else "",
         "median time to restore": format_median(total.times["restored"]) if total.counted else "",
         "median action calls": "" if figures.median_calls is None else f"{figures.median_calls:g}",
-        **{f"{way} tokens": "" if n is None else f"{n:,}" for way, n in zip(("input", "output"), tokens, strict=True)},
-        "cost": "" if cost is None else f"{cost:,.4g}" if cost < 1 else f"{cost:,.2f}",
+        **_usage_cells(figures),
         "void (invalid) trials": str(total.void),
         "void attempts that were retried": str(sum(len(trial.earlier) for trial in figures.trials) or ""),
     }
+
+
+def _usage_cells(figures: OperatorStats) -> dict[str, str]:
+    bound, missing = ("at least ", "unknown") if figures.is_usage_incomplete else ("", "")
+    tokens = {f"{way} tokens": figures.total_usage(f"{way}_tokens") for way in ("input", "output")}
+    cells = {label: missing if count is None else f"{bound}{count:,}" for label, count in tokens.items()}
+    cost = figures.total_usage("cost")
+    return cells | {"cost": "" if cost is None else f"{bound}{cost:,.4g}" if cost < 1 else f"{bound}{cost:,.2f}"}
 
 
 def describe_comparisons(summary: CampaignSummary) -> Iterator[str]:

@@ -184,7 +184,10 @@ def format_usage(end: ProgramEnd) -> str:
         ("{:,} output tokens", end.output_tokens),
         ("cost {:g}", end.cost),
     )
-    return ", ".join(template.format(value) for template, value in parts if value is not None)
+    known = ", ".join(template.format(value) for template, value in parts if value is not None)
+    if end.is_usage_incomplete:
+        return f"at least {known} (incomplete)" if known else "unknown"
+    return known
 
 
 def format_milestones(clocks: TrialTimes) -> str:

@@ -23,7 +23,7 @@ from drillyard.model.tape import CrashEvent
 from drillyard.operations.client_variables import client_variables
 from drillyard.operators.external import prometheus
 from drillyard.operators.external.agent_lines import AgentLines
-from drillyard.operators.external.process_group import LaunchSpec, run_process_group
+from drillyard.operators.external.process_group import ExitStatus, LaunchSpec, run_process_group
 from drillyard.operators.external.sandbox import ProgramEnvironment
 from drillyard.operators.session import OperatorSession
 from drillyard.operators.tools import SessionTools
@@ -126,13 +126,19 @@ async def _run_program(launch: LaunchSpec, tools: SessionTools) -> tuple[str, bo
             transcript.add_message(message)
         transcript.is_usage_pending = lines.is_usage_pending
 
+    def transcribe_end(ending: asyncio.Task[ExitStatus]) -> None:
+        has_finished = not (is_stopped or ending.result().failure)
+        transcript.end(lines.end(ending.result().stderr_tail, has_finished=has_finished))
+
+    is_stopped = False
     async with run_process_group(launch, session.terms.output, transcribe) as group:
-        group.ending.add_done_callback(lambda ending: transcript.end(lines.end(ending.result().stderr_tail)))
+        group.ending.add_done_callback(transcribe_end)
         transcript.catch_up = group.catch_up
         session.is_contacted.set()
         try:
             status = await asyncio.shield(group.ending)
         finally:
+            is_stopped = not group.ending.done()
             tools.end()  # reject further calls before terminating the program
     return status.failure, status.code == PROVIDER_UNAVAILABLE or lines.is_provider_unavailable
 
