@@ -22,9 +22,7 @@ RESET = Figure("environment-reset", "CPU time of a later reset", "s", 0.7)
 STEP = Figure("environment-step", "duration of a read-only step", "ms", 25.0)
 MEMORY = Figure("environment-memory", f"memory (PSS) of {OPEN} open environments and their trainer", "GB", 6.0)
 MEMORY_GROWTH = Figure("environment-memory-growth", f"growth in memory (PSS) over {IN_A_ROW} episodes", "MB")
-PROCESS_GROWTH = Figure(
-    "environment-processes", f"growth in processes and threads over {IN_A_ROW} episodes", "", 0
-)
+PROCESS_GROWTH = Figure("environment-processes", f"growth in processes and threads over {IN_A_ROW} episodes", "", 0)
 FILE_GROWTH = Figure("environment-files", f"growth in open files and directories over {IN_A_ROW} episodes", "", 0)
 FIGURES = (FIRST_RESET, RESET, STEP, MEMORY, MEMORY_GROWTH, PROCESS_GROWTH, FILE_GROWTH)
 

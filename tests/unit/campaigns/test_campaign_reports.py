@@ -153,7 +153,7 @@ def test_priced_charges_are_in_every_format_and_move_no_csv_column(report, tmp_p
     run(tmp_path / "out", plan_of(("old",), drills=1), lambda job: files_of(job, True, charges=priced))
     assert re.search(r"^charges for actions per pass +12.5 s$", report("out", "--csv", "a.csv"), re.MULTILINE)
     row = next(csv.DictReader((tmp_path / "a.csv").read_text().splitlines()))
-    assert (list(row)[-3:-1], row["priced_s"]) == (["is_unavailable", "priced_s"], "12.5")
+    assert (list(row)[-4:-2], row["priced_s"]) == (["is_unavailable", "priced_s"], "12.5")
     assert json.loads(report("out", "--json"))["campaign"]["operators"][0]["mean_charges"]["priced_s"] == 12.5
 
 

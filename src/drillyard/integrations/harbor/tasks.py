@@ -150,7 +150,7 @@ def _render_task(
 
 def _describe_api(toolset: Toolset[OperatorSession]) -> str:
     url = f"{ADDRESS}/{container.SESSION}"
-    examples = "".join(f"    curl -s {example.format(url=url)}\n" for example in toolset.example_requests)
+    examples = "".join(f"    curl -s --noproxy '*' {one.format(url=url)}\n" for one in toolset.example_requests)
     routes = "".join(f"- `{route}`: {about}\n" for route, about in toolset.routes.items())
     return f"{_API_INTRODUCTION}\n\n{examples}\n{routes}"
 
