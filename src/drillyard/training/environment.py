@@ -122,7 +122,7 @@ class Environment:
     @property
     def seed(self) -> int | None:
         """The episode's seed, or None before the first `reset`."""
-        return self._episode and self._episode.job.seed
+        return self._episode.job.seed if self._episode else None
 
     @property
     def calls(self) -> list[ToolCall]:
@@ -132,12 +132,12 @@ class Environment:
     @property
     def grade(self) -> Grade | None:
         """The episode's grade, or None until it is over."""
-        return self._episode and self._episode.grade
+        return self._episode.grade if self._episode else None
 
     @property
     def tape(self) -> EpisodeTape | None:
         """The episode's tape. It is None until the episode is over, and if the episode's process was lost."""
-        return self._episode and self._episode.tape
+        return self._episode.tape if self._episode else None
 
     def _current(self) -> Episode:
         if self._episode is None:

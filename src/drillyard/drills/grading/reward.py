@@ -29,7 +29,7 @@ def compute_reward(history: TrialHistory, grade: Grade) -> float | None:
         return None
     if grade.result is GradeResult.PASSED:
         return round(LEAST_FOR_A_PASS + (1 - LEAST_FOR_A_PASS) * (grade.score or 0.0), 4)
-    if not (history.mutating_actions or history.events(DiagnosisEvent) or history.events(ResolutionEvent)):
+    if not any((history.mutating_actions, history.events(DiagnosisEvent), history.events(ResolutionEvent))):
         return 0.0
     if _has_destroyed_data(history, grade):
         return DESTROYED_DATA
