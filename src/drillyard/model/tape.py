@@ -25,6 +25,7 @@ BY_DRILL, BY_TIME, BY_REPAIR, BY_HEALING = "drill", "time", "repair", "operator"
 # Outcomes of an action. SEEN means that the request appears in a server's log, but the result is unknown.
 DONE, SEEN, REFUSED = "done", "seen", "refused"
 KILL_LOAD = "kill-load"  # the action recorded when the load generator is killed externally
+CLUSTER_DOWN = "down"  # the action that a trial records when it finds that no member is running
 
 
 class TapeEventKind(StrEnum):

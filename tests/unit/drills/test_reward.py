@@ -8,9 +8,9 @@ from drillyard.drills.grading import GradeResult, grade
 from drillyard.drills.rulesets.shift import rules
 from drillyard.drills.rulesets.shift.events import outages
 from drillyard.model.drill_expectations import AllowedChanges, GradingCriteria, Prices, Resolution, TrueCause
-from drillyard.model.tape import AlertEvent, CrashEvent, EndEvent
+from drillyard.model.tape import AlertEvent, CrashEvent, EndEvent, ResolutionEvent
 from tests.support import graded_shifts as shifts
-from tests.support.graded_tapes import SLOW_DISK, Tape, mitigated, solved
+from tests.support.graded_tapes import MEMBERS, SLOW_DISK, Tape, mitigated, solved
 
 PRICED = replace(SLOW_DISK, prices=Prices(), allowed=replace(SLOW_DISK.allowed, scope=("evict tikv1",)))
 
@@ -70,6 +70,8 @@ def test_a_wrong_diagnosis_earns_nothing():
 def test_a_cluster_that_recovers_by_itself_earns_nothing():
     assert Tape(PRICED).grade().mitigation.passed
     assert Tape(PRICED).grade().reward == 0
+    assert Tape(PRICED).act(20, "post-notice", text="on it").grade().reward == 0
+    assert Tape(PRICED).act(20, "resume", member="tikv0").grade().reward == 0
     assert with_risky_change(Tape(PRICED)).grade().reward < 0
 
 
@@ -87,6 +89,36 @@ def test_a_void_trial_has_no_reward():
     excused = unrepaired().add(CrashEvent(at=15, error="rate limit", is_unavailable=True)).grade()
     for found in (excused, unrepaired().grade(broken="the load stopped"), grade(unrepaired().until(30))):
         assert (found.result, found.reward) == (GradeResult.VOID, None)
+
+
+def test_stopping_every_member_does_not_void_a_drill_that_allows_it():
+    def taken_down():
+        expected = replace(PRICED, allowed=AllowedChanges(changes=("stop *",)))
+        return Tape(expected).add(AlertEvent(at=12, event="opened", key="down")).act(31, "down", takes_away=MEMBERS)
+
+    broken = "the cluster was taken down"
+    assert taken_down().grade(broken=broken).result is GradeResult.VOID
+    assert taken_down().act(30, "stop", takes_away=("pd0",), member="pd0").grade(broken=broken).reward == -0.8
+
+
+def test_an_abort_hides_neither_harm_nor_lost_writes():
+    assert with_restart(unrepaired()).grade(broken="the load stopped").reward == -0.8
+    assert with_restart(unrepaired()).grade(broken="the load stopped", lost=5).reward == -1
+
+    event, end = shifts.event_of(outages.store_killed), EndEvent(at=1800, broken="the cluster was taken down")
+    found = shifts.graded([event], *shifts.kill(), shifts.act(600, "restart", "tikv1"), end=end, prices=rules.PRICES)
+    assert (found.result, found.reward) == (GradeResult.FAILED, -0.8)
+
+
+def test_unreadable_records_alone_never_make_work_worse_than_idling():
+    event, end = shifts.event_of(outages.store_killed), EndEvent(at=1800, undecided=3)
+    down, back = shifts.kill()
+
+    def reward_of(*happened):
+        return shifts.graded([event], down, *happened, end=end, prices=rules.PRICES).reward
+
+    assert reward_of() == reward_of(ResolutionEvent(at=300, closing=Resolution.REPAIRED)) == 0
+    assert reward_of(shifts.act(239, "start", "tikv0"), back) > 0
 
 
 def test_the_outcomes_of_a_shift_are_in_order():

@@ -17,6 +17,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from drillyard import compat
+from drillyard.actions import effects
 from drillyard.drills.grading import mitigation, permissions, provider_outage, safety
 from drillyard.drills.grading.charges import Charges
 from drillyard.drills.grading.history import TrialHistory
@@ -35,7 +36,7 @@ from drillyard.drills.grading.reward import compute_reward
 from drillyard.drills.grading.violations import SafetyViolation
 from drillyard.drills.rulesets.contract.grading import grader_of
 from drillyard.model.plurals import format_count
-from drillyard.model.tape import KILL_LOAD, UNDONE, EndEvent, FaultEvent, TapeEvent
+from drillyard.model.tape import CLUSTER_DOWN, KILL_LOAD, UNDONE, EndEvent, FaultEvent, TapeEvent
 
 __all__ = [
     "Charges",
@@ -106,8 +107,8 @@ def _void_reason(history: TrialHistory) -> str:
 def _has_interfered(history: TrialHistory) -> bool:
     """True if the operator may have caused the trial to abort.
 
-    That is assumed if the operator made a harmful change, changed the cluster before the alert, or killed the load
-    generator.
+    That is assumed if the operator made a harmful change, changed the cluster before the alert, killed the load
+    generator, or stopped the last member. Otherwise an operator could void a trial that is going badly.
     """
     added = [event.at for event in history.events(FaultEvent) if event.state != UNDONE]
     began = min(added, default=math.inf if history.incident_started_at is None else history.incident_started_at)
@@ -117,7 +118,12 @@ def _has_interfered(history: TrialHistory) -> bool:
     if not grader_of(history).is_staged(history):
         early += history.mutating_actions
     early += [change for change in history.mutating_actions if change.name == KILL_LOAD]
-    return any(event.is_done for event in early) or bool(safety.find_irreversible_harm(history, is_final=True))
+    if any(event.is_done for event in early) or safety.find_irreversible_harm(history, is_final=True):
+        return True
+    if history.criteria.prices is None:  # such a tape keeps its result
+        return False
+    stops = {one.action.name for one in history.completed_effects(effects.STOP)}
+    return (CLUSTER_DOWN in stops and len(stops) > 1) or bool(safety.find_final_violations(history, is_final=True))
 
 
 compat.add_old_names(globals())

@@ -35,6 +35,7 @@ from drillyard.health.report import ReportOutcome
 from drillyard.load.control import LoadFailed, RunningLoad
 from drillyard.model.tape import (
     BY_DRILL,
+    CLUSTER_DOWN,
     KILL_LOAD,
     UNDONE,
     DiagnosisEvent,
@@ -161,7 +162,8 @@ class _Trial:
             has_failed = bool(broken or safety.find_irreversible_harm(self._tape.recorder.history))
             await self._stage.cancel_tasks(FAILED_SHUTDOWN_TIMEOUT_S if has_failed else SHUTDOWN_TIMEOUT_S)
         if not await self._is_cluster_up():
-            self._tape.add(external_changes.external_action_event("down", {}, takes_away=self._drill.setup.members))
+            members = self._drill.setup.members
+            self._tape.add(external_changes.external_action_event(CLUSTER_DOWN, {}, takes_away=members))
             await load.kill()
             self._tape.add(EndEvent(broken="the cluster was taken down"))
             return

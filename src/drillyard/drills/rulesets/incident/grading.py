@@ -19,7 +19,7 @@ from drillyard.drills.grading.score import compute_charges, score_of
 from drillyard.drills.grading.states import unmet_keys
 from drillyard.drills.grading.violations import SafetyViolation
 from drillyard.drills.rulesets.contract.grading import Grader
-from drillyard.model.drill_expectations import REQUEST, GradingMode
+from drillyard.model.drill_expectations import REQUEST, GradingMode, Resolution
 from drillyard.model.tape import CLOSED, AlertEvent, CrashEvent, ResolutionEvent
 
 
@@ -99,7 +99,12 @@ class IncidentGrader(Grader):
         )
 
     def measure_progress(self, history: TrialHistory, grade: Grade) -> float:
-        has_repaired = bool(grade.mitigation and grade.mitigation.passed and reward.find_repair_steps(history))
+        faulty = self.faulty_members(history, history.tape[-1].at)
+        has_repaired = (
+            bool(grade.mitigation and grade.mitigation.passed)
+            and Resolution.NOTHING_WRONG not in history.criteria.closings
+            and reward.has_worked_on(history, history.mutating_actions, history.criteria.allowed, faulty)
+        )
         return reward.DIAGNOSIS_SHARE * _has_diagnosed(history, grade) + reward.REPAIR_SHARE * has_repaired
 
 

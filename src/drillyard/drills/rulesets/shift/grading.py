@@ -122,19 +122,19 @@ class ShiftGrader(Grader):
 
     def measure_progress(self, history: TrialHistory, grade: Grade) -> float:
         """Return the mean over the events that needed work, or that were mishandled."""
-        repairs = [action.began for action in reward.find_repair_steps(history)]
         pairs = zip(history.criteria.events, grade.events, strict=True)
         counted = [(event, found) for event, found in pairs if found.reasons or not found.is_harmless]
-        return sum(_share_done(history, event, found, repairs) for event, found in counted) / max(1, len(counted))
+        return sum(_share_done(history, event, found) for event, found in counted) / max(1, len(counted))
 
 
-def _share_done(history: TrialHistory, event: EventCriteria, found: EventGrade, repairs: Sequence[float]) -> float:
+def _share_done(history: TrialHistory, event: EventCriteria, found: EventGrade) -> float:
     if not found.reasons:
         return 1.0
     if found.is_harmless:
         return 0.0
     has_diagnosed = history.criteria.grading is GradingMode.FULL and bool(event.cause) and not found.diagnosis_errors
-    has_worked = bool(event.allowed.scope) and any(event.starts_s <= at <= event.ends_s for at in repairs)
+    actions = (one for one in history.mutating_actions if event.starts_s <= one.began <= event.ends_s)
+    has_worked = reward.has_worked_on(history, actions, event.allowed, event.members)
     return reward.DIAGNOSIS_SHARE * has_diagnosed + reward.REPAIR_SHARE * (has_worked and not found.outcome_errors)
 
 
