@@ -8,6 +8,7 @@ MIB = 1 << 20
 MAX_FILE_BYTES = MIB  # hand-written files: topologies, drills, workloads and configuration
 MAX_RECORDING_BYTES = 64 * MIB  # files that Drillyard writes and later reads in full: tapes, plans and journals
 MAX_REQUEST_BYTES = MIB  # HTTP request bodies
+MAX_WEBSOCKET_BYTES = 4 * MIB  # messages to the OpenEnv server, which may hold all the calls of an episode
 MAX_DEPTH = 64  # nesting depth of lists and tables
 MAX_TABLES = 200  # tables in one list, such as faults, steps or the members of a role
 MAX_FOLDER_FILES = 500  # TOML files in a folder of drills

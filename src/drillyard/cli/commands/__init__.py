@@ -53,6 +53,7 @@ COMMAND_GROUPS = {  # help heading -> command -> module
         "practice": "practice",
         "drill": "drills",
         "campaign": "campaigns",
+        "openenv": "training",
     },
     "Tools and self-tests": {
         "render": "rendering",

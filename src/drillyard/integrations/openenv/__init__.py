@@ -1,0 +1,1 @@
+"""Serves `AsyncEnvironment` over OpenEnv's WebSocket protocol. Start with `server.py`."""
