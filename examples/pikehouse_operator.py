@@ -1,7 +1,8 @@
-"""Runs the monitor and the agent of github.com/pikehouse/operator (tag v3.0) for one trial.
+"""Runs the monitor and the agent of github.com/pikehouse/operator for one trial.
 
-Each ticket that the monitor opens is reported to the session as a detection. Use the Python of the environment in
-which that project is installed. Its agent runs any shell command that its model chooses, with your permissions.
+Each ticket that the monitor opens is reported to the session as a detection. Use the Python of an environment with
+that project's packages operator-protocols, operator-core and tikv-observer (operator-tikv in v3.0). Its agent runs any
+shell command that its model chooses, with your permissions.
 
 export ANTHROPIC_API_KEY=...
 ./yard drill run store-lost --runtime compose --grade outcome --prometheus \
