@@ -72,6 +72,7 @@ nav:
       - Compare agents: guides/compare-agents.md
       - Train an agent: guides/train-an-agent.md
       - Run on-call shifts: guides/shifts.md
+      - Serve drills with OpenEnv: guides/openenv.md
       - Configure the topology: guides/topology.md
       - Run real servers: guides/real-servers.md
       - Run on Docker Compose: guides/docker-compose.md
