@@ -8,12 +8,14 @@ import pytest
 
 from drillyard import Yard
 from drillyard.access import OperationContext
+from drillyard.drills import catalogue
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.replay import replay
 from drillyard.drills.rulesets.shift import generator
 from drillyard.drills.rulesets.shift.events import dangers, degradations, requests
 from drillyard.drills.rulesets.shift.events.parts import Slot
 from drillyard.drills.rulesets.shift.operators.desk import Desk
+from drillyard.drills.rulesets.shift.sources import SUITE
 from drillyard.model.tape import OPENED, ActionEvent, AlertEvent, DiagnosisEvent, LoadEvent, events_of_type
 
 pytestmark = pytest.mark.timeout(1500)
@@ -27,7 +29,8 @@ def play(tmp_path, monkeypatch):
     def run(kinds, end_s, operate):
         slot = Slot(70, "", 1, end_s, ZONES, "pd0", 300, Random(1))
         events = [kind(replace(slot, store=store)) for kind, store in zip(kinds, ZONES, strict=False)]
-        monkeypatch.setattr(generator, "generate_shift", lambda level, seed: generator._assemble(slot, seed, events))
+        suite = replace(SUITE, generate=lambda level, seed: generator._assemble(slot, seed, events))
+        monkeypatch.setitem(catalogue.GENERATED_DRILLS, "shift-1", suite)
         return asyncio.run(Yard(tmp_path).drill("shift-1", operate, seed=1, runtime="virtual"))
 
     return run
