@@ -90,7 +90,7 @@ def test_the_verifier_writes_the_chosen_rewards(choice, monkeypatch):
     container.main(["grade"])
 
     assert 0 < trial.grade.score < 1
-    reward = trial.grade.score if choice == "score" else 1
+    reward = {"score": trial.grade.score, "training": trial.grade.reward}.get(choice, 1)
     assert Path("reward.txt").read_text() == f"{reward}\n"
     metrics = {"reward": reward, "passed": 1, "score": trial.grade.score, "diagnosis": 1, "mitigation": 1, "safety": 1}
     written = [json.loads(path.read_text()) for path in Path().glob("reward.json")]

@@ -41,6 +41,7 @@ def summary_to_json(summary: CampaignSummary) -> dict[str, Any]:
         {"operator": label, **_stats_to_json(figures, summary.max_k), **figures.total.score_fields()}
         | {
             "unavailable": figures.unavailable,
+            "is_usage_incomplete": figures.is_usage_incomplete,
             "time_to_detect": _times_to_json(figures.total.times[OWN_DETECTION]),
             "drills": [
                 {"drill": drill, **_stats_to_json(one, summary.max_k)} for drill, one in figures.by_drill.items()
@@ -75,7 +76,6 @@ def _stats_to_json(figures: OperatorStats, most_k: int) -> dict[str, Any]:
         "times": {name: _times_to_json(one) for name, one in total.times.items() if name != OWN_DETECTION},
         "calls": figures.median_calls,
         **{name: figures.total_usage(name) for name in USAGE_FIELDS},
-        "is_usage_incomplete": figures.is_usage_incomplete,
     }
 
 
