@@ -109,7 +109,9 @@ def start_until_alerted(tmp_path, drill, visible):
     started = []
 
     def start(way: str) -> subprocess.Popen:
+        inherited = signal.signal(signal.SIGHUP, signal.SIG_DFL)  # under nohup, the trial would rightly ignore it
         started.append(process := subprocess.Popen(commands[way], start_new_session=True))
+        signal.signal(signal.SIGHUP, inherited)
         until(lambda: gate.with_suffix(".alerted").exists() or process.poll() is not None, timeout_s=300)
         assert process.poll() is None
         return process
