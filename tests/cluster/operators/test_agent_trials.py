@@ -121,8 +121,11 @@ def test_a_campaign_recovers_from_rate_limiting(tmp_path, monkeypatch):
             campaign.run("disturbed", "--rerun-void")
             assert "5 void attempts (retried)" in campaign.log
             campaign.run("calm")
-            assert campaign.report("disturbed") == campaign.report("calm")
-            assert [one["passed"] for one in campaign.report("calm")["operators"]] == [2, 2]
+            disturbed, calm = campaign.report("disturbed"), campaign.report("calm")
+            # The void attempts ended without reporting their tokens.
+            assert [one["operators"][0].pop("is_usage_incomplete") for one in (disturbed, calm)] == [True, False]
+            assert disturbed == calm
+            assert [one["passed"] for one in calm["operators"]] == [2, 2]
 
 
 FLOOD = """
