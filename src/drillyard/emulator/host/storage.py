@@ -31,8 +31,9 @@ import math
 import os
 import threading
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
+from itertools import chain, repeat
 from pathlib import Path
 from queue import Empty, SimpleQueue
 from typing import Any, NoReturn, Self, TypeVar
@@ -54,6 +55,7 @@ from drillyard.emulator.host.data_directory import (
 )
 from drillyard.emulator.host.rocksdb_logs import find_recyclable_header, find_truncation_offset, intact_length
 from drillyard.emulator.raft.types import HardState, LogEntry, Ready
+from drillyard.emulator.host.fluctuation import Fluctuation
 from drillyard.system import environment
 
 __all__ = [
@@ -78,6 +80,8 @@ _CACHED_CURSOR_MAX_TOMBSTONES = 64
 _MAX_TOMBSTONES = 16_384  # consecutive tombstones that a scan on the event loop may skip (takes 2 to 6 ms)
 _MAX_TOMBSTONES_REVERSE = 4_096  # skipping a tombstone costs four times as much in a reverse scan
 _SPACE_AGE_S = 0.05  # how long the file system's free space is cached
+MIN_DELAY_SHARE = 0.7  # of an injected sync delay, on the standard host
+SLOW_DISK_AMPLITUDE = 0.9
 USAGE_INTERVAL_S = 60.0  # TiKV 8.5.5 measures its disk usage this rarely, and has no setting for it
 _SAVE_INTERVAL_S = 0.1  # how often the last synced sequence number is saved
 _MANIFEST_POLL_S = 1.0  # MANIFEST polling interval after a sync; RocksDB writes an SST file in less time
@@ -166,9 +170,9 @@ class Storage:
         self._futures: dict[asyncio.Future[None], None] = {}
         self._is_syncing = False  # true from submitting a sync until the loop has handled its completion
         self._sync_began: float | None = None  # start time of the sync in progress
-        # Injected sync delay: (seconds, event that interrupts the wait).
         self.sync_wait_s: Callable[[], float] | None = None  # returns how long other I/O holds up an fsync
-        self._delay: tuple[float, threading.Event] | None = None
+        # Injected sync delay: (the delay of each sync in seconds, event that interrupts the wait).
+        self._delay: tuple[Iterator[float], threading.Event] | None = None
         self._sync_requests: SimpleQueue[FsyncRequest | None] = SimpleQueue()
         self._synced = 0  # RocksDB sequence number that the last sync made durable
         self._saved_sequence = 0  # the value of `_synced` last saved to the data directory
@@ -374,13 +378,21 @@ class Storage:
         self._durable = max(self._durable, written)
 
     def delay_syncs(self, delay_s: float) -> None:
-        """Delay every future background fsync by `delay_s`.
+        """Delay every future background fsync by `delay_s`, which on the standard host is only the mean.
 
         An fsync held up by the previous delay proceeds at once.
         """
-        before, self._delay = self._delay, (min(delay_s, threading.TIMEOUT_MAX), threading.Event()) if delay_s else None
+        before, self._delay = self._delay, (self._sync_delays(delay_s), threading.Event()) if delay_s else None
         if before is not None:
             before[1].set()
+
+    def _sync_delays(self, delay_s: float) -> Iterator[float]:
+        if not self._has_standard_disk:
+            return repeat(delay_s)
+        load, draw = Fluctuation(SLOW_DISK_AMPLITUDE, self._now()), environment.random().random
+        variable_s = (1 - MIN_DELAY_SHARE) * delay_s
+        varying = (delay_s - variable_s + variable_s * load.at(self._now()) * (0.5 + draw()) for _ in repeat(None))
+        return chain((delay_s,), varying)  # the fault measures its effect with the first sync
 
     @property
     def sync_elapsed_s(self) -> float:
@@ -543,7 +555,7 @@ class Storage:
             while (order := self._next_sync_request()) is not None:
                 began = self._sync_began = time.monotonic()
                 if (delay := self._delay) is not None:
-                    delay[1].wait(delay[0])
+                    delay[1].wait(min(next(delay[0]), threading.TIMEOUT_MAX))
                 if self.sync_wait_s is not None:
                     time.sleep(self.sync_wait_s())
                 self._sync_once()

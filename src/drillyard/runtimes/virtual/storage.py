@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
+from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Self
@@ -20,11 +21,13 @@ import msgspec
 import rocksdict
 
 from drillyard.emulator.host.data_directory import Kind
+from drillyard.emulator.host.fluctuation import Fluctuation
 from drillyard.emulator.host.storage import Batch, FsyncRequest, Storage, StorageOptions
 from drillyard.runtimes.data_dirs import DirectoryUsage
 from drillyard.system import environment
 
-SYNC_S = (0.001, 0.002)  # range of the fsync latency, sampled for each call
+MIN_SYNC_S, SYNC_SPREAD_S = 0.001, 0.001  # the fsync latency is sampled for each call, and scaled by the disk's load
+LOAD_AMPLITUDE = 0.4
 BYTES_PER_S = 200e6
 MAX_HELD_BATCHES = 32
 USAGE_FILE = "USE"  # stores a data directory's simulated usage, because file timestamps are in real time
@@ -59,7 +62,8 @@ class VirtualStorage(Storage):
         without_wal: Any = rocksdict.WriteOptions()
         without_wal.disable_wal = True
         self._database.set_write_options(without_wal)
-        self._delay_s = 0.0
+        self._load = Fluctuation(LOAD_AMPLITUDE, self._now())
+        self._delays_s: Iterator[float] | None = None
         self._delayed: tuple[asyncio.TimerHandle, FsyncRequest] | None = None
         self._unsynced_bytes = self._read_bytes = 0
         self._count_pairs()
@@ -123,14 +127,16 @@ class VirtualStorage(Storage):
     # ---- Simulated fsync ----
 
     def _submit_sync(self, order: FsyncRequest) -> None:
-        self._sync_began = self._environment.monotonic()
-        if self._delay_s:
-            self._delayed = self._host.call_later(self._delay_s, self._begin_sync, order), order
+        self._sync_began = now = self._environment.monotonic()
+        load = self._load.at(now)
+        if self._delays_s is not None:
+            self._delayed = self._host.call_later(next(self._delays_s), self._begin_sync, order, load), order
         else:
-            self._begin_sync(order)
+            self._begin_sync(order, load)
 
-    def _begin_sync(self, order: FsyncRequest) -> None:
-        took_s = self._environment.random.uniform(*SYNC_S) + self._unsynced_bytes / BYTES_PER_S
+    def _begin_sync(self, order: FsyncRequest, load: float = 1.0) -> None:
+        took_s = (MIN_SYNC_S + SYNC_SPREAD_S * self._environment.random.random()) * load
+        took_s += self._unsynced_bytes / BYTES_PER_S
         if self.sync_wait_s is not None:
             took_s += self.sync_wait_s()
         self._delayed, self._unsynced_bytes = None, 0
@@ -140,7 +146,7 @@ class VirtualStorage(Storage):
         self._on_sync_done(self.sync_elapsed_s, *order)
 
     def delay_syncs(self, delay_s: float) -> None:
-        self._delay_s = delay_s
+        self._delays_s = self._sync_delays(delay_s) if delay_s else None
         if self._delayed is not None:
             timer, order = self._delayed
             timer.cancel()
