@@ -6,19 +6,21 @@ Instead, the store's free space is reduced by their total length.
 
 from __future__ import annotations
 
+import math
 from dataclasses import replace
-from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 from drillyard.access import ClusterAccess
 from drillyard.errors import RuntimeRefusal
-from drillyard.faults import low_space, processes
+from drillyard.faults import low_space, processes, rotated_logs
 from drillyard.faults.fault import Fault, FaultKind, Undo
 from drillyard.model.deployment import Operation
 from drillyard.model.member import Ability
+from drillyard.system import environment
 
 HOST_DOWN = "host-down"
-LOG_FILE_COUNT = 8  # number of rotated log files to create
+MIN_LOG_FILES = 8
+ROTATION_S = 420  # the mean time between two old logs
 TAKE_PORT_ATTEMPTS = 3
 EXIT_TIMEOUT_S = 60.0
 
@@ -92,11 +94,11 @@ async def _release_port(cluster: ClusterAccess, undo: Undo) -> None:
 
 async def _plan_log_files(cluster: ClusterAccess, fault: Fault) -> Undo:
     """Compute the store's disk space limit, and choose file names that look like TiKV's rotated logs."""
-    now = datetime.fromtimestamp(cluster.clock.now(), UTC)
-    times = (now - timedelta(minutes=7 * number) for number in range(LOG_FILE_COUNT, 0, -1))
+    disk, now, chance = await low_space.plan_space_limit(cluster, fault), cluster.clock.now(), environment.random()
+    count = max(MIN_LOG_FILES, math.ceil((disk["capacity_bytes"] - disk["limit_bytes"]) / rotated_logs.MAX_FILE_BYTES))
+    times = (now - ROTATION_S * (number + chance.random() / 2) for number in range(count, 0, -1))
     folder = cluster.member(fault.target).log_path.parent.relative_to(cluster.deployment.directory)
-    names = [f"{fault.target}-{time:%Y-%m-%dT%H-%M-%S}.000.log" for time in times]
-    return {**await low_space.plan_space_limit(cluster, fault), "files": [str(folder / name) for name in names]}
+    return {**disk, "files": [str(folder / rotated_logs.file_name(fault.target, time)) for time in times]}
 
 
 def _log_paths(cluster: ClusterAccess, undo: Undo) -> list[Path]:
@@ -104,13 +106,12 @@ def _log_paths(cluster: ClusterAccess, undo: Undo) -> list[Path]:
 
 
 def _bytes_per_log(undo: Undo) -> int:
-    return int(undo["capacity_bytes"] - undo["limit_bytes"]) // LOG_FILE_COUNT
+    return int(undo["capacity_bytes"] - undo["limit_bytes"]) // len(undo["files"])
 
 
 async def _write_logs(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
     for path in _log_paths(cluster, undo):
-        with path.open("wb") as file:
-            file.truncate(_bytes_per_log(undo))
+        rotated_logs.create(path, _bytes_per_log(undo))
     await _update_space_limit(cluster, fault, undo)
 
 
@@ -118,7 +119,8 @@ async def _update_space_limit(cluster: ClusterAccess, fault: Fault, undo: Undo) 
     """Reduce the store's free space by the size of the remaining fake logs. Return True if none remain."""
     if _is_target_removed(cluster, fault):
         return True
-    member, left = cluster.member(fault.target), sum(path.exists() for path in _log_paths(cluster, undo))
+    member = cluster.member(fault.target)
+    left = rotated_logs.count_remaining(member.log_path.parent, [path.rpartition("/")[2] for path in undo["files"]])
     if left and member.running:
         await cluster.disk_control.limit_space(
             member, undo["capacity_bytes"] - left * _bytes_per_log(undo), undo["capacity_bytes"]

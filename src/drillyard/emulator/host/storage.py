@@ -417,7 +417,9 @@ class Storage:
     def measure_usage(self) -> None:
         """Measure the disk usage now. The next measurement follows after `USAGE_INTERVAL_S`."""
         taken, used = self._snapshot_bytes(), self.used_bytes + self._options.preallocated_bytes
-        capacity = self.capacity - taken if taken or self._options.capacity_bytes else None
+        # A standard disk is always measured, or a store with a space limit would stand out by its slower updates.
+        is_measured = taken or self._options.capacity_bytes or self._has_standard_disk
+        capacity = self.capacity - taken if is_measured else None
         limits = [limit for limit in (capacity, self.limit_bytes) if limit is not None]
         self._usage = DiskUsage(self._now(), used, max(0, min(limits) - used) if limits else None)
 
