@@ -4,7 +4,7 @@ import asyncio
 from functools import wraps
 
 from drillyard.runtimes.virtual.loop import VirtualEnvironment, VirtualScheduler
-from drillyard.runtimes.virtual.network import SUBNET, VirtualHost
+from drillyard.runtimes.virtual.network import SUBNET, VirtualHost, VirtualNetwork
 
 CLIENT, SERVER = f"{SUBNET}1", f"{SUBNET}2"
 TIMEOUT_S = 600  # in virtual time
@@ -16,7 +16,7 @@ def on_virtual_host(test):
     @wraps(test)
     def run(*args, **kwargs):
         schedule, errors = VirtualScheduler(), []
-        host = VirtualHost(schedule, VirtualEnvironment(schedule, 1, CLIENT), CLIENT, {})
+        host = VirtualHost(schedule, VirtualEnvironment(schedule, 1, CLIENT), CLIENT, VirtualNetwork())
         host.set_exception_handler(lambda _, context: errors.append(context))
         task = host.create_task(asyncio.wait_for(test(*args, **kwargs), TIMEOUT_S))
         task.add_done_callback(lambda _: host.close())
@@ -31,7 +31,7 @@ def on_virtual_host(test):
 def new_server_host():
     """Add a host with the address `SERVER` to the network. It is closed when the calling task ends."""
     client = asyncio.get_running_loop()
-    host = VirtualHost(client.schedule, VirtualEnvironment(client.schedule, 2, SERVER), SERVER, client.listeners)
+    host = VirtualHost(client.schedule, VirtualEnvironment(client.schedule, 2, SERVER), SERVER, client.network)
     host.set_exception_handler(lambda _, context: client.call_exception_handler(context))
     asyncio.current_task().add_done_callback(lambda _: host.close())
     return host

@@ -32,14 +32,16 @@ def _is_target_removed(cluster: ClusterAccess, fault: Fault) -> bool:
 # ---- host-down ----
 
 
+async def _power_off(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
+    await cluster.process_control.power_off(cluster.deployment, undo)
+
+
 async def _keep_member_stopped(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
     """Kill the member if it is running again. `drillyard up` starts a member even if its host is meant to be down."""
     if _is_target_removed(cluster, fault):
         return True
     if (member := cluster.member(fault.target)).running:
-        await cluster.process_control.send(
-            cluster.deployment, cluster.process_control.current_run(member), Operation.KILL
-        )
+        await _power_off(cluster, fault, cluster.process_control.current_run(member))
     return False
 
 
@@ -138,11 +140,13 @@ KINDS = (
         name=HOST_DOWN,
         about="Simulate a host failure: the member is killed and cannot be restarted.",
         target="any member",
-        seen='The host does not respond to `ping`. Commands and actions on that host fail with "no route to host".',
+        seen='The host does not respond to `ping`. Commands and actions on that host fail with "no route to host", or '
+        "time out during a trial. Connections to the member time out on the virtual runtime, and are refused on the "
+        "local runtime.",
         undone_by="The host comes back with its data intact and the member is started. The `forget` action also ends "
         "the fault.",
         plan=processes.plan_process_fault,
-        inject=processes.inject_kill,
+        inject=_power_off,
         effect=processes.measure_kill,
         undo=processes.restart_if_down,
         is_undone=processes.is_member_restored,

@@ -280,6 +280,12 @@ class ProcessControl(Protocol):
     async def send(self, deployment: Deployment, run: Run, operation: Operation) -> bool:
         """Kill, pause or resume the process that `run` identifies. Return False if it has already exited."""
 
+    async def power_off(self, deployment: Deployment, run: Run) -> bool:
+        """Kill the process, and if the runtime can, silence its host until the member next starts.
+
+        Return False if the process has already exited.
+        """
+
     async def stutter(self, run: Run, stop_s: float, run_s: float) -> None:
         """Repeatedly stop and resume the process until it exits or this call is cancelled.
 

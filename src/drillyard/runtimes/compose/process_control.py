@@ -46,6 +46,9 @@ class ContainerProcessControl:
             await self._docker.run(COMMANDS[operation], run["container"])
         return True
 
+    async def power_off(self, deployment: Deployment, run: Run) -> bool:
+        return await self.send(deployment, run, Operation.KILL)
+
     async def stutter(self, run: Run, stop_s: float, run_s: float) -> None:
         """Use a sidecar to stop and resume the member repeatedly.
 

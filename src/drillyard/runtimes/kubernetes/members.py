@@ -155,6 +155,9 @@ class PodControl:
         is_over = self.state(deployment, run) is RunState.OVER
         return not is_over and await run_shielded(self._send_signal(deployment.member(run["member"]), operation))
 
+    async def power_off(self, deployment: Deployment, run: Run) -> bool:
+        return await self.send(deployment, run, Operation.KILL)
+
     async def stutter(self, run: Run, stop_s: float, run_s: float) -> NoReturn:
         raise NotSupported(f"{run['member']} cannot {Ability.STUTTER}")
 

@@ -35,6 +35,9 @@ class LocalProcessControl:
     async def send(self, deployment: Deployment, run: Run, operation: Operation) -> bool:
         return signal_if_same(run["pid"], run["identity"], SIGNALS[operation])
 
+    async def power_off(self, deployment: Deployment, run: Run) -> bool:
+        return await self.send(deployment, run, Operation.KILL)
+
     async def stutter(self, run: Run, stop_s: float, run_s: float) -> None:
         import psutil
 

@@ -56,6 +56,11 @@ class VirtualProcessControl:
             self._keeper.pause(run["member"], is_paused=operation is Operation.PAUSE)
         return True
 
+    async def power_off(self, deployment: Deployment, run: Run) -> bool:
+        if (found := self._find_run(run)) is not None:
+            found.host.power_off()
+        return await self.send(deployment, run, Operation.KILL)
+
     async def stutter(self, run: Run, stop_s: float, run_s: float) -> None:
         while (found := self._find_run(run)) is not None:
             found.host.is_paused = True

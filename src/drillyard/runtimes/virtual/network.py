@@ -3,6 +3,8 @@
 Each host transmits one write at a time, so writes queue up when its link is saturated. As with TCP, bytes arrive in
 order and are never lost, and a paused process still accepts connections and data. Network faults are applied by the
 members themselves, as they are on real sockets.
+
+A machine that is powered off sends nothing, not even a reset, until a new process starts on it.
 """
 
 from __future__ import annotations
@@ -30,10 +32,19 @@ BLOCK_BYTES, BLOCK_US = 12_500, 100  # additional transmission time per full blo
 BUFFER_BYTES = 2 << 20  # combined size of the sender's and receiver's kernel buffers
 HIGH_WATER = 64 << 10
 FIRST_PORT = 32768
+SYN_RETRY_S, CONNECT_ATTEMPTS = 1.0, 20  # a connection to a silent machine times out after these attempts
 
 Address = tuple[str, int]
 Factory = Callable[[], asyncio.BaseProtocol]
 _NO_PROTOCOL = asyncio.Protocol()  # ignores all events; a socket has it before it is opened and after it is closed
+
+
+class VirtualNetwork:
+    """The state that all hosts of a simulation share."""
+
+    def __init__(self) -> None:
+        self.listeners: dict[Address, ListeningSocket] = {}
+        self.powered_off: dict[str, list[Socket]] = {}  # machine -> the far ends of the connections that it had
 
 
 class ListeningSocket:
@@ -54,7 +65,7 @@ class ListeningSocket:
 
 
 class VirtualHost(VirtualLoop):
-    """A simulated process's event loop, with networking. All hosts on a network share `listeners`."""
+    """A simulated process's event loop, with networking."""
 
     delivers_whole_writes = True  # lets gRPC do without HTTP/2 framing (see `wire.packed_frames`)
 
@@ -63,16 +74,26 @@ class VirtualHost(VirtualLoop):
         schedule: VirtualScheduler,
         environment: VirtualEnvironment,
         name: str,
-        listeners: dict[Address, ListeningSocket],
+        network: VirtualNetwork,
     ) -> None:
         super().__init__(schedule, environment)
         self.name = name
-        self.listeners = listeners
+        self.network = network
+        self.listeners = network.listeners
+        self._powered_off = network.powered_off
         self.sockets: dict[Socket, None] = {}
         self._ports = count(FIRST_PORT)
         self._sending_until_us = 0
         latencies_us = range(MIN_LATENCY_US, MAX_LATENCY_US)
         self._latencies_us = chain.from_iterable(environment.random.choices(latencies_us, k=256) for _ in count())
+        for orphan in self._powered_off.pop(name, ()):  # as the machine's response to their next retransmission
+            orphan.host.call_soon(orphan.reset)
+
+    def power_off(self) -> None:
+        """Drop all connections without telling the other ends, and ignore new ones. `close` must follow."""
+        self._powered_off[self.name] = [socket.peer for socket in self.sockets]
+        for socket in tuple(self.sockets):
+            socket.vanish()
 
     def reserve_link(self, size: int) -> int:
         """Reserve the link for a write of `size` bytes, and return the data's arrival time in microseconds."""
@@ -100,6 +121,11 @@ class VirtualHost(VirtualLoop):
         if not host.startswith(SUBNET):
             raise OSError(errno.ENETUNREACH, NO_REAL_IO_MESSAGE)
         await asyncio.sleep(2 * (self.reserve_link(0) - self.schedule.now_us) / SECOND_US)
+        attempts = 0
+        while host in self._powered_off:
+            if (attempts := attempts + 1) > CONNECT_ATTEMPTS:
+                raise OSError(errno.ETIMEDOUT, "Connection timed out")
+            await asyncio.sleep(SYN_RETRY_S)
         listener = self.listeners.get((host, port))
         if listener is None:
             raise ConnectionRefusedError(errno.ECONNREFUSED, os.strerror(errno.ECONNREFUSED))
@@ -131,6 +157,7 @@ class Socket(asyncio.Transport):
         self._unread: deque[bytes] = deque()  # data received while reading is paused
         self._is_reading = True
         self._is_closed = False
+        self._has_vanished = False
         self._has_sent_eof = False
         self._last_arrival_us = 0  # arrival time of the last write
         self._sent_bytes = 0  # bytes sent that the peer has not yet read
@@ -169,8 +196,8 @@ class Socket(asyncio.Transport):
             self._last_arrival_us = arrival_us
         if not peer._is_closed:
             peer.host.call_at_us(self._last_arrival_us, (peer._on_data, data))
-        elif data:  # the reset takes as long to come back
-            self.host.call_at_us(2 * self._last_arrival_us - self.host.schedule.now_us, (self._reset,))
+        elif data and not peer._has_vanished:  # the reset takes as long to come back
+            self.host.call_at_us(2 * self._last_arrival_us - self.host.schedule.now_us, (self.reset,))
 
     def can_write_eof(self) -> bool:
         return True
@@ -234,7 +261,7 @@ class Socket(asyncio.Transport):
 
     abort = close
 
-    def _reset(self) -> None:
+    def reset(self) -> None:
         self._close_with_error(ConnectionResetError(errno.ECONNRESET, os.strerror(errno.ECONNRESET)))
 
     def _close_with_error(self, error: OSError | None) -> None:
@@ -246,6 +273,11 @@ class Socket(asyncio.Transport):
         protocol, self._protocol = self._protocol, _NO_PROTOCOL
         protocol.connection_lost(error)
 
+    def vanish(self) -> None:
+        """Close the socket without notifying its protocol or the other end."""
+        self._is_closed = self._has_vanished = self._has_sent_eof = True
+        del self.host.sockets[self]
+
     def release(self) -> None:
         """Close the socket without notifying its protocol."""
         self._is_closed = True
@@ -253,5 +285,5 @@ class Socket(asyncio.Transport):
         self.write_eof()
         if self.peer._sent_bytes:  # closing with unread data resets the connection
             self.peer.host.call_at_us(
-                max(self._last_arrival_us, self.host.schedule.now_us) + MIN_LATENCY_US, (self.peer._reset,)
+                max(self._last_arrival_us, self.host.schedule.now_us) + MIN_LATENCY_US, (self.peer.reset,)
             )

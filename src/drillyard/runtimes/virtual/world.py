@@ -22,7 +22,7 @@ from typing import Any, TypeVar
 from drillyard.runtimes.home import Home
 from drillyard.runtimes.registry import VIRTUAL
 from drillyard.runtimes.virtual.loop import VirtualEnvironment, VirtualScheduler
-from drillyard.runtimes.virtual.network import SUBNET, Address, ListeningSocket, VirtualHost
+from drillyard.runtimes.virtual.network import SUBNET, VirtualHost, VirtualNetwork
 from drillyard.runtimes.virtual.runtime import VirtualRuntime
 from drillyard.system import locks
 from drillyard.system.environment import HiddenFiles
@@ -63,7 +63,7 @@ class VirtualWorld:
         self._hidden_files = hidden_files
         self._real_loop = asyncio.get_running_loop()
         self._schedule = VirtualScheduler()
-        self._listeners: dict[Address, ListeningSocket] = {}
+        self._network = VirtualNetwork()
         self._pids = count(FIRST_PID)
         self._client = self._new_host(f"{SUBNET}1")
         self._client.set_exception_handler(lambda _, context: self._real_loop.call_exception_handler(context))
@@ -73,7 +73,7 @@ class VirtualWorld:
     def _new_host(self, name: str) -> VirtualHost:
         pid = next(self._pids)
         environment = VirtualEnvironment(self._schedule, pid, f"{self._seed} {pid}", self._hidden_files)
-        return VirtualHost(self._schedule, environment, name, self._listeners)  # type: ignore[abstract]  # no pipes or files
+        return VirtualHost(self._schedule, environment, name, self._network)  # type: ignore[abstract]  # no pipes or files
 
     def monotonic(self) -> float:
         return self._client.time()

@@ -6,7 +6,7 @@ import time
 import pytest
 
 from drillyard.runtimes.virtual.loop import VirtualEnvironment, VirtualScheduler
-from drillyard.runtimes.virtual.network import VirtualHost
+from drillyard.runtimes.virtual.network import VirtualHost, VirtualNetwork
 from drillyard.system import environment
 from drillyard.system.waiting import CLOCK
 
@@ -17,13 +17,14 @@ class Hosts:
     """Two virtual hosts: a client and an echo server."""
 
     def __init__(self):
-        self.schedule, listeners = VirtualScheduler(), {}
-        self.client, self.server = (
-            VirtualHost(self.schedule, VirtualEnvironment(self.schedule, pid, "seed"), f"192.0.2.{pid}", listeners)
-            for pid in (1, 2)
-        )
+        self.schedule, self.network = VirtualScheduler(), VirtualNetwork()
+        self.client, self.server = self.start_host(1), self.start_host(2)
         self.cleaned_up = []
         self.server.create_task(asyncio.start_server(self.echo, SERVER, 7))
+
+    def start_host(self, pid):
+        surroundings = VirtualEnvironment(self.schedule, pid, "seed")
+        return VirtualHost(self.schedule, surroundings, f"192.0.2.{pid}", self.network)
 
     async def echo(self, reader, writer):
         try:
@@ -127,3 +128,25 @@ def test_real_io_is_rejected_with_to_thread_hint(hosts):
         hosts.run(asyncio.open_connection("127.0.0.1", 9))
     with pytest.raises(OSError, match="to_thread"):
         hosts.run(asyncio.create_subprocess_exec("true"))
+
+
+def test_a_machine_without_power_is_silent_until_it_starts_again(hosts):
+    async def talk():
+        reader, writer = await asyncio.open_connection(SERVER, 7)
+        await asyncio.sleep(1)
+        hosts.server.power_off()
+        hosts.server.close()
+        writer.write(b"hello")
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(reader.read(1), 60)
+        began = CLOCK.now()
+        with pytest.raises(TimeoutError, match="Connection timed out"):
+            await asyncio.open_connection(SERVER, 7)
+        assert CLOCK.now() - began > 10
+        hosts.start_host(2)
+        with pytest.raises(ConnectionResetError):
+            await reader.read(1)
+        with pytest.raises(ConnectionRefusedError):
+            await asyncio.open_connection(SERVER, 7)
+
+    hosts.run(talk())
