@@ -25,6 +25,7 @@ from drillyard.drills.rulesets.contract.trials import trial_rules_for
 from drillyard.drills.trial import external_changes
 from drillyard.drills.trial.options import build_session_terms
 from drillyard.drills.trial.public_view import publish_trial_status
+from drillyard.drills.trial.retired_stores import stop_retired_stores
 from drillyard.drills.trial.setup import HEALTHY_TIMEOUT_S, TrialAborted, set_up
 from drillyard.drills.trial.stage import SHUTDOWN_TIMEOUT_S, TrialPlan, TrialStage
 from drillyard.drills.trial.tape_file import LiveTape
@@ -187,6 +188,7 @@ class _Trial:
             observer.follow_members(self._session.executor.was_operating),
             observer.follow_ledger(),
             observer.follow_audit(),
+            stop_retired_stores(self._cluster, self._tape, self._injector, observer),
             publish_trial_status(self._cluster.deployment.directory, self._tape, terms.task, self._cluster.clock.now()),
         ):
             stage.start_task(work)

@@ -6,8 +6,8 @@ Each `follow_*` method is a background task that runs until it is cancelled.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 
 from drillyard.access import ClusterAccess
@@ -45,6 +45,7 @@ class TrialObserver:
         self._state = StateReader(cluster, drill.state_keys)
         self._known_actions = len(ledger.actions(cluster.name))
         self._fully_read_at = 0.0
+        self._is_environment_acting = False
         self._limiter = external_changes.ExternalChangeLimiter()
         self.is_staging = False  # True while the drill runs its own faults and steps
 
@@ -53,8 +54,20 @@ class TrialObserver:
         if is_whole:
             self._fully_read_at = self._tape.now()
         with suppress(RuntimeRefusal):  # the runtime is temporarily unresponsive
-            if event := await self._state.read_changes(is_whole=is_whole, by_drill=self.is_staging):
+            by_drill = self.is_staging or self._is_environment_acting
+            if event := await self._state.read_changes(is_whole=is_whole, by_drill=by_drill):
                 self._tape.add(event)
+
+    @asynccontextmanager
+    async def changes_by_environment(self) -> AsyncIterator[None]:
+        """Record the block's changes as the drill's. Unlike `is_staging`, this may overlap with a phase."""
+        await self.read_state()
+        self._is_environment_acting = True
+        try:
+            yield
+            await self.read_state()
+        finally:
+            self._is_environment_acting = False
 
     def read_ledger(self) -> None:
         for ended in self._injector.ended_faults():
