@@ -35,6 +35,7 @@ from drillyard.probes.processes import build_expected_state, process_readings
 from drillyard.runtimes.cluster_ids import recorded_cluster_id
 from drillyard.runtimes.contract import DiskControl, LinkControl, MemberRoute, ProcessControl, StrayProcesses
 from drillyard.runtimes.dispatch import RuntimeDispatcher
+from drillyard.runtimes.trial_lock import is_in_trial
 from drillyard.system.waiting import Clock
 
 if TYPE_CHECKING:
@@ -96,6 +97,7 @@ class ClusterAccess:
         self.runtime, self.clock, self.listener = scope.runtime, scope.clock, scope.listener
         self.home = scope.home
         self._connection = connection or _Connection()
+        self._is_backstage = False
 
     async def __aenter__(self) -> ClusterAccess:
         return self
@@ -106,6 +108,18 @@ class ClusterAccess:
     def without_progress(self) -> ClusterAccess:
         """Return a copy that shares this connection but reports no progress."""
         return ClusterAccess(replace(self.scope, listener=NullListener()), self.name, self._connection)
+
+    def backstage(self) -> ClusterAccess:
+        """Return a copy that shares this connection and sees the cluster as it is, even during a trial."""
+        copy = ClusterAccess(self.scope, self.name, self._connection)
+        copy._is_backstage = True
+        return copy
+
+    @property
+    def has_operator_view(self) -> bool:
+        """True if a trial is running, so that what is read must pass through `operations.operator_view`."""
+        deployment = self._connection.deployment
+        return not self._is_backstage and deployment is not None and is_in_trial(deployment.directory)
 
     def notify(self, text: str, member: str = "") -> TimelineEntry:
         """Report progress to the listener."""

@@ -26,7 +26,8 @@ from drillyard.clients.calls import CallFailed
 from drillyard.errors import DrillyardError, Misuse, RuntimeRefusal, WrongState
 from drillyard.health.report import MemberRow, Report, member_state_name
 from drillyard.inputs.documents import replace_surrogates
-from drillyard.operations.host_status import require_host_reachable
+from drillyard.operations.host_status import require_host_reachable, time_out_if_host_down
+from drillyard.operations.operator_view.responses import mask_error, mask_value
 
 NO_CHANGES = "the policy allows no changes"
 
@@ -190,6 +191,8 @@ class ActionExecutor:
         for parameter in action.parameters:
             if parameter.role is not None and (member := arguments.get(parameter.name)) is not None:
                 parameter.check_member(member, deployment)
+                if (action.is_on_host or action.states) and self.cluster.has_operator_view:
+                    await time_out_if_host_down(self.cluster, member)
                 if action.is_on_host:
                     require_host_reachable(self.cluster, member)
                 if action.states and (state := member_state_name(deployment.member(member))) not in action.states:
@@ -214,7 +217,7 @@ class ActionExecutor:
         finally:
             if request.number in self._start_stop_intervals:
                 self._start_stop_intervals[request.number] = member, began, self.cluster.clock.now()
-            self._report_result(answer, on_answer)
+            answer = self._report_result(answer, on_answer)
         return answer
 
     async def _perform(self, request: Request) -> ActionResult:
@@ -233,6 +236,8 @@ class ActionExecutor:
             value, note = split_note(_as_json(await action.run(self.cluster, **arguments)))
         except DrillyardError as failed:
             return ActionResult(request, Outcome.FAILED, why=str(failed))
+        if self.cluster.has_operator_view:
+            value = mask_value(value, self.cluster.deployment.directory)
         if undoing is not None:
             # If reading the state fails, the action still counts as successful, but it cannot be undone.
             with suppress(DrillyardError):
@@ -241,8 +246,11 @@ class ActionExecutor:
                 self._undoable[request.number] = _UndoRecord(read_state, after, list(calls))
         return ActionResult(request, Outcome.DONE, value, truncated=note)
 
+    def _mask_error(self, why: str) -> str:
+        return mask_error(why, self.cluster.deployment.directory) if why and self.cluster.has_operator_view else why
+
     def _report_result(self, answer: ActionResult, on_answer: OnAnswer) -> ActionResult:
-        answer = replace(answer, why=shorten(answer.why))
+        answer = replace(answer, why=shorten(self._mask_error(answer.why)))
         if answer.request.changes:
             self.record(answer.request, answer)
         on_answer(answer)

@@ -19,6 +19,7 @@ from drillyard.errors import Misuse
 from drillyard.inputs.documents import parse_json
 from drillyard.inputs.limits import short_repr
 from drillyard.model.state import keys
+from drillyard.operations.operator_view.settings import name_in_file, visible_settings
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
     from drillyard.access import ClusterAccess
 
 MAX_FILES = 200
+_EMULATOR_FILE = re.compile(r"drillyard\..*|rocksdict-config\.json|USE")
 _KEY = re.compile(r"[a-z0-9_-]+(\.[a-z0-9_-]+)*")
 # Settings that could point a member at files or addresses outside its own cluster.
 _PATH_OR_ADDRESS_SETTING = re.compile(
@@ -41,11 +43,19 @@ _PATH_OR_ADDRESS_SETTING = re.compile(
 async def config_file(cluster: ClusterAccess, member: MemberName) -> dict[str, Any]:
     """Show the settings in a member's configuration file, which the member reads at startup."""
     topology = (await cluster.refresh()).topology
-    return dict(sorted(topology.config_of(topology.member(member)).items()))
+    config = topology.config_of(topology.member(member))
+    return dict(sorted((visible_settings(config) if cluster.has_operator_view else config).items()))
+
+
+def _stored_name(cluster: ClusterAccess, member: str, setting: str) -> str:
+    from drillyard.model.topology import Role
+
+    is_store = cluster.member(member).role is Role.TIKV
+    return name_in_file(setting) if is_store and cluster.has_operator_view else setting
 
 
 async def _read_member_setting(cluster: ClusterAccess, member: str, setting: str, value: object = None) -> object:
-    return (await cluster.refresh()).topology.member(member).config.get(setting)
+    return (await cluster.refresh()).topology.member(member).config.get(_stored_name(cluster, member, setting))
 
 
 def _undo_edit_config(before: object, after: object, member: str, setting: str, value: object = None) -> list[Call]:
@@ -97,6 +107,7 @@ async def edit_config(
 ) -> dict[str, Any]:
     """Change a setting in a member's configuration file. The change takes effect when the member next starts."""
     config = dict((await cluster.refresh()).topology.member(member).config)
+    setting = _stored_name(cluster, member, setting)
     before = config.pop(setting, None)
     wanted = config if value is None else config | {setting: _to_toml_value(value)}
     await cluster.runtime.resizer(cluster.name).configure(member, wanted)
@@ -120,11 +131,16 @@ def _list_member_files(cluster: ClusterAccess, member: str) -> tuple[list[Path],
     return logs, sorted(path for path in data if path.is_file() and not path.is_symlink())
 
 
+def _visible_files(cluster: ClusterAccess, paths: list[Path]) -> list[Path]:
+    """In a trial, leave out the files that only emulated servers have."""
+    return [path for path in paths if not _EMULATOR_FILE.fullmatch(path.name)] if cluster.has_operator_view else paths
+
+
 @action(changes=False, is_on_host=True)
 async def files(cluster: ClusterAccess, member: MemberName) -> dict[str, Any]:
     """List the files on a member's disk: rotated logs with their sizes, and data files by name."""
     logs, data = _list_member_files(cluster, member)
-    sizes = {}
+    data, sizes = _visible_files(cluster, data), {}
     for path in logs:
         with suppress(FileNotFoundError):
             sizes[strip_cluster_dir(cluster, path)] = path.stat().st_size
@@ -173,9 +189,12 @@ async def delete_files(
     for path in found:
         path.unlink(missing_ok=True)
     data_dir = cluster.member(member).data_dir
+    if pattern.startswith("data/") and not _visible_files(cluster, left := _list_member_files(cluster, member)[1]):
+        for path in left:  # a directory that looks empty must be empty
+            path.unlink(missing_ok=True)
     # Like `rm -r`, leave no empty folders. A store refuses to start afresh in a directory that still has them.
     for folder in sorted(data_dir.rglob("*"), reverse=True) if pattern.startswith("data/") else ():
         if fnmatchcase(strip_cluster_dir(cluster, folder), pattern):
             with suppress(OSError):  # it is a file or a link, or is not empty
                 folder.rmdir()
-    return [strip_cluster_dir(cluster, path) for path in found]
+    return [strip_cluster_dir(cluster, path) for path in _visible_files(cluster, found)]

@@ -24,9 +24,14 @@ def strip_cluster_dir(cluster: ClusterAccess, text: str | Path) -> str:
 
 def _list_port_listeners(cluster: ClusterAccess, member: DeployedMember) -> list[dict[str, Any]]:
     from drillyard.model.member import Ability
+    from drillyard.operations.operator_view.responses import STRAY_PROGRAM
 
     stray = cluster.stray_processes.pid_of(member.name) if Ability.HOST in member.abilities else None
-    pid, program = (stray, "python") if stray else (member.pid, f"{member.role.value}-server")
+    pid, program = (
+        (stray, STRAY_PROGRAM if cluster.has_operator_view else "python")
+        if stray
+        else (member.pid, f"{member.role.value}-server")
+    )
     return [{"address": member.address, "pid": pid, "program": program}] if stray or member.running else []
 
 

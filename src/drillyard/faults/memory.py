@@ -7,6 +7,7 @@ measured when the limit was set. In a small cluster, its real fluctuations would
 from __future__ import annotations
 
 from drillyard.access import ClusterAccess
+from drillyard.clients.response_parsing import parse_size
 from drillyard.faults import processes
 from drillyard.faults.fault import Fault, FaultKind, FaultOption, Undo
 from drillyard.faults.low_space import METRICS_TIMEOUT_S, MIB, require_running_store
@@ -16,8 +17,16 @@ from drillyard.model.member import Ability, DeployedMember
 from drillyard.runtimes import oom_kills
 
 MEMORY_LIMIT = "memory-limit"
+LIMIT_SETTING = "emulator.memory-limit"
 CACHE, RESIDENT = "tikv_engine_block_cache_size_bytes", "process_resident_memory_bytes"
 DEFAULT_RESIDENT_BYTES = 64 * MIB  # assumed memory use of a store that has no process of its own (in virtual time)
+
+
+def configured_limit(cluster: ClusterAccess, member: str) -> int | None:
+    """Return the member's `emulator.memory-limit` in bytes. Only this fault enforces it."""
+    members = cluster.deployment.topology.members
+    size = next((one.config.get(LIMIT_SETTING) for one in members if one.name == member), None)
+    return parse_size(size) or None
 
 
 async def _measure_memory(cluster: ClusterAccess, member: DeployedMember) -> tuple[int, int]:
@@ -30,7 +39,8 @@ async def _measure_memory(cluster: ClusterAccess, member: DeployedMember) -> tup
 async def _plan_undo(cluster: ClusterAccess, fault: Fault) -> Undo:
     _, rest = await _measure_memory(cluster, require_running_store(cluster, fault))
     cache = int(float(fault.options["left_mb"]) * MIB)
-    return {"member": fault.target, "rest_bytes": rest, "limit_bytes": rest + cache}
+    configured = None if cache else configured_limit(cluster, fault.target)
+    return {"member": fault.target, "rest_bytes": rest, "limit_bytes": configured or rest + cache}
 
 
 async def _noop(cluster: ClusterAccess, fault: Fault, undo: Undo) -> None:
@@ -78,7 +88,11 @@ KINDS = (
         hold_every_s=2.0,
         unavailable=lambda cluster, fault: (fault.target,),
         options=(
-            FaultOption("left_mb", 2.0, "Memory available for the block cache, in MiB."),
+            FaultOption(
+                "left_mb",
+                2.0,
+                f"Memory available for the block cache, in MiB. With 0, the store's `{LIMIT_SETTING}` is the limit.",
+            ),
             FaultOption("latent", False, "Do not wait for the first kill, which may come later or never."),
         ),
         effect_within_s=90.0,

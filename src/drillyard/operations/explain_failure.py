@@ -32,6 +32,7 @@ from drillyard.health.restarts import RestartEvidence, find_restarts_behind_fail
 from drillyard.model.deployment import Deployment, LogTail, format_name_option
 from drillyard.model.member import DeployedMember
 from drillyard.model.observation import Probe, Reading
+from drillyard.operations.operator_view.logs import mask_log
 from drillyard.runtimes.rolling_restart_lock import has_rolling_restart_run_since
 from drillyard.runtimes.trial_lock import is_in_trial
 
@@ -62,6 +63,8 @@ async def explain(
     cause, other_causes = (None, ()) if is_secret else _diagnose_causes(picture, pace, lines)
     culprit = _find_culprit(picture, verdict, cause, ending)
     tail = log_tails[culprit.name].last_nonempty if culprit is not None else LogTail("", ())
+    if is_secret and culprit is not None:
+        tail = LogTail(tail.where, mask_log(tail.lines, deployment.member(culprit.name), deployment.directory))
     unmet = tuple(lack.text for lack in verdict.lacks)
     # If the last running member has just crashed, report the crash instead of saying that the cluster is down.
     is_down = ending is ReportOutcome.NOT_READY and not any(

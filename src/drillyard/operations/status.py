@@ -23,6 +23,8 @@ from drillyard.model.deployment import ContainerNetwork, Deployment, TidbPresenc
 from drillyard.model.member import DeployedMember
 from drillyard.monitoring.scraping import ScrapeTls, Targets, server_name
 from drillyard.operations.host_status import require_host_reachable
+from drillyard.operations.operator_view.logs import SPARE_LINES, mask_log
+from drillyard.runtimes.trial_lock import is_in_trial
 
 MAX_LOG_LINES = 100_000  # maximum number of lines to read from one log
 _ESCAPE_CODE = re.compile(r"\x1b\[[0-9;?]*[ -/]*[@-~]")
@@ -148,11 +150,14 @@ async def logs(
     """
     deployment = await cluster.refresh()
     found: list[LogLine] = []
+    is_masked = cluster.has_operator_view
+    count = MAX_LOG_LINES if since is not None else lines + SPARE_LINES if is_masked else lines
     for one in _select_members(deployment, member):
         if one.is_attached and one.container is None:
             require_host_reachable(cluster, one.name)
-        for tail in await cluster.runtime.log_tails(cluster.name, one.name, lines if since is None else MAX_LOG_LINES):
-            recent = tail.lines if since is None else _lines_since(tail.lines, since)
+        for tail in await cluster.runtime.log_tails(cluster.name, one.name, count):
+            shown = mask_log(tail.lines, one, deployment.directory) if is_masked else tail.lines
+            recent = shown if since is None else _lines_since(shown, since)
             found.extend(
                 LogLine(one.name, without_escape_codes(text)) for text in recent[max(0, len(recent) - lines) :]
             )
@@ -168,9 +173,14 @@ def _lines_since(lines: tuple[str, ...], at: float) -> tuple[str, ...]:
 
 async def follow(cluster: ClusterAccess, member: str | None) -> AsyncIterator[LogLine]:
     """Yield new log lines as they are written, like `tail -f`."""
+    directory = cluster.runtime.home.directory(cluster.name)
     async with contextlib.aclosing(cluster.runtime.follow_logs(cluster.name, member)) as lines:  # type: ignore[type-var]
         async for one, text in lines:
-            yield LogLine(one, without_escape_codes(text))
+            shown: tuple[str, ...] = (text,)
+            if is_in_trial(directory):
+                shown = mask_log(shown, (await cluster.refresh()).member(one), directory)
+            for line in shown:
+                yield LogLine(one, without_escape_codes(line))
 
 
 def without_escape_codes(text: str) -> str:

@@ -1,6 +1,8 @@
 """Tests that slow-acting faults take effect, and that the cluster is healthy again after they are undone."""
 
 import asyncio
+import statistics
+from itertools import pairwise
 
 import pytest
 
@@ -8,6 +10,7 @@ from drillyard.clients import calls
 from drillyard.clients.region_requests import RequestNotApplied
 from drillyard.faults import inject
 from drillyard.faults.fault import Fault, FaultRefused
+from drillyard.health.metric_scrapes import metric_values
 from drillyard.inputs.topology_file import parse_topology
 from drillyard.model.topology import Profile, Topology
 from drillyard.operations.host_status import memory_limit_of
@@ -197,3 +200,26 @@ def test_locks_can_be_scanned_on_stores_with_ttl(virtual_cluster, api_version):
 
     storage = f"{{ api-version = {api_version}, enable-ttl = true }}"
     virtual_cluster(steps, parse_topology(f"pd = 1\ntikv = 3\ntikv-config.storage = {storage}"))
+
+
+@pytest.mark.parametrize("delay_ms", [0, 100])
+def test_a_disks_latency_varies_around_its_mean(virtual_cluster, delay_ms):
+    async def totals(cluster):
+        page = (await cluster.ask(cluster.member("tikv0"), "GET", "/metrics")).body.decode()
+        return [metric_values(page, f"tikv_raftstore_append_log_duration_seconds_{of}")[0] for of in ("sum", "count")]
+
+    async def steps(cluster):
+        if delay_ms:
+            await inject.add(cluster, Fault("slow-disk", "tikv0", {"delay_ms": delay_ms}), force=True)
+        samples = [await totals(cluster)]
+        async with cluster.raw_client(5) as client:
+            for _ in range(12):
+                for _ in range(15):
+                    await asyncio.gather(client.put(b"key", b"value"), asyncio.sleep(0.4))
+                samples.append(await totals(cluster))
+        means_ms = [1000 * (new[0] - old[0]) / (new[1] - old[1]) for old, new in pairwise(samples)]
+        assert min(means_ms) >= 0.7 * delay_ms
+        assert max(means_ms) > 1.2 * min(means_ms)
+        assert statistics.mean(means_ms) == pytest.approx(delay_ms + 1.5, rel=0.15)
+
+    virtual_cluster(steps, Topology.of(pd=1, tikv=1))

@@ -36,7 +36,7 @@ class DrillInjector:
         self._ledger = ledger
         self._cluster = cluster
         self._tape = tape
-        self._executor = ActionExecutor(cluster, Policy.ALL)
+        self._executor = ActionExecutor(cluster.backstage(), Policy.ALL)
         self._active_faults: dict[int, PlannedFault] = {}  # active faults by ledger ID
         self._injecting: dict[str, tuple[float, float]] = {}  # target member or role -> injection (start, end)
 

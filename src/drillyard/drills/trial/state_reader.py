@@ -33,6 +33,7 @@ from drillyard.model.state.entry import StateKey, StatePart, When
 from drillyard.model.state.lookup import find_entry, parts_read
 from drillyard.model.tape import StateEvent
 from drillyard.model.topology import Role
+from drillyard.operations.operator_view.settings import name_for_operator
 from drillyard.wire import pdpb
 from drillyard.wire.services import PD
 
@@ -143,7 +144,7 @@ class StateReader:
         found: dict[str, Part] = {
             StatePart.MEMBERS: {keys.MEMBER.of(member.name): member_state_name(member) for member in members},
             StatePart.CONFIG_FILES: {
-                keys.CONFIG_FILE.of(member.name, setting): _to_state_value(value)
+                keys.CONFIG_FILE.of(member.name, name_for_operator(setting)): _to_state_value(value)
                 for member in self._cluster.deployment.topology.members
                 for setting, value in member.config.items()
             },

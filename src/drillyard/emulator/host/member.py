@@ -6,8 +6,8 @@
   cancels `main`, whose `finally` clauses clean up.
 - A `FatalServerError` produces a FATAL log line, one line on stderr and exit code 1. So does any other unhandled
   exception, even in a background task or callback, because a member must not keep running with a component missing.
-- Event loop lag is measured continuously and exported as a metric. The member's regular ticks provide the samples if
-  they are frequent enough. Otherwise a dedicated timer does.
+- Event loop lag is measured continuously and exported as a metric, except on the standard host. The member's regular
+  ticks provide the samples if they are frequent enough. Otherwise a dedicated timer does.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ from typing import Any, NoReturn, cast
 
 from msgspec import Struct
 
+from drillyard.emulator.host import standard_host
 from drillyard.emulator.host.controls import ControlEndpoints
 from drillyard.emulator.host.data_directory import Kind
 from drillyard.emulator.host.http import HttpProtocol, Router
@@ -82,7 +83,7 @@ class ServerProcess:
         self._is_shutting_down = False
         self.on_report: Callable[[], None] = lambda: None  # called on SIGUSR1
         self.exit_code = 0
-        self.lag = LoopLagMonitor(self.metrics, log)
+        self.lag = LoopLagMonitor(Registry() if standard_host.is_active() else self.metrics, log)
         self.links = links or LinkFaultController()
         self.controls = ControlEndpoints(secret) if secret else ControlEndpoints.from_environment()
         self.controls.add(LINKS, self.links.handle_request)

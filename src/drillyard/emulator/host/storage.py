@@ -53,9 +53,9 @@ from drillyard.emulator.host.data_directory import (
     to_open_error,
     to_storage_failure,
 )
+from drillyard.emulator.host.fluctuation import Fluctuation
 from drillyard.emulator.host.rocksdb_logs import find_recyclable_header, find_truncation_offset, intact_length
 from drillyard.emulator.raft.types import HardState, LogEntry, Ready
-from drillyard.emulator.host.fluctuation import Fluctuation
 from drillyard.system import environment
 
 __all__ = [

@@ -14,7 +14,6 @@ from typing import Any
 from msgspec import Struct
 
 from drillyard.emulator.host.config_files import VALUE_PARSERS, load_known_keys
-from drillyard.emulator.host.metrics import memory_quota
 from drillyard.emulator.tikv.configuration import KNOWN_KEYS, TikvConfig, format_address, split_limits
 
 _SIZE_UNITS = (("PiB", 50), ("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10))
@@ -54,7 +53,7 @@ def all_values(configuration: TikvConfig) -> dict[str, Any]:
 
 
 def _derived_defaults(configuration: TikvConfig) -> dict[str, Any]:
-    keys, memory, data = configuration.keys, int(memory_quota()), Path(configuration.data_dir)
+    keys, memory, data = configuration.keys, configuration.memory_quota, Path(configuration.data_dir)
     lease_s, ticks = keys["raftstore.raft-store-max-leader-lease"], keys["raftstore.raft-election-timeout-ticks"]
     return {
         "memory-usage-limit": memory * 75 // 100,

@@ -13,6 +13,7 @@ from drillyard.emulator.host import flags
 from drillyard.emulator.host.config_files import LoadedConfig, load_config
 from drillyard.emulator.host.flags import ConfigKey, Flag
 from drillyard.emulator.host.logs import LEVELS
+from drillyard.emulator.host.metrics import memory_quota
 from drillyard.emulator.store.settings import StoreSettings
 from drillyard.emulator.store.split_keys import SplitLimits
 from drillyard.emulator.tikv.api_version import ApiVersion, resolve_api_version
@@ -84,7 +85,10 @@ KEYS = (
     ConfigKey("server.advertise-status-addr", None, _parse_optional_address),
     ConfigKey("server.labels", None, _parse_labels),
     ConfigKey("server.snap-io-max-bytes-per-sec", 100 << 20, flags.parse_size),
-    ConfigKey("emulator.nominal-region-size", 0, flags.parse_size),  # the only key that TiKV does not have
+    # TiKV does not have the table `emulator`.
+    ConfigKey("emulator.nominal-region-size", 0, flags.parse_size),
+    ConfigKey("emulator.memory-limit", 0, flags.parse_size),
+    ConfigKey("emulator.ignored", None, lambda table: None),  # what a trial's operator has written to `emulator`
     ConfigKey(
         "pd.endpoints", None, lambda value: _parse_endpoints(",".join(value) if isinstance(value, list) else value)
     ),
@@ -197,6 +201,10 @@ class TikvConfig(Struct, frozen=True):
             leader_missing_ticks=max(1, round(keys["raftstore.max-leader-missing-duration"] / tick_s)),
             split=split_limits(keys),
         )
+
+    @property
+    def memory_quota(self) -> int:
+        return int(self.keys["emulator.memory-limit"] or memory_quota())
 
     @property
     def tls(self) -> TlsFiles | None:

@@ -41,6 +41,10 @@ class OnlineConfig:
         """The current values of the keys that the emulator implements."""
         return self._current.keys
 
+    @property
+    def memory_quota(self) -> int:
+        return self._current.memory_quota
+
     def encoded_document(self, *, is_full: bool) -> bytes:
         """Return `document` as JSON. It has about a thousand keys, so it is built only once after each change."""
         if is_full not in self._encoded:

@@ -20,7 +20,7 @@ from pathlib import Path
 
 from drillyard.emulator.host.http import HttpRequest, HttpResponse, Router, json_bytes, text_response
 from drillyard.emulator.host.member import ServerProcess
-from drillyard.emulator.host.metrics import CONTENT_TYPE, cpu_count, memory_quota
+from drillyard.emulator.host.metrics import CONTENT_TYPE, cpu_count
 from drillyard.emulator.tikv.engine import Engine
 from drillyard.emulator.tikv.online_config import ConfigChangeRejected, OnlineConfig, parse_config_request
 from drillyard.emulator.tikv.region_meta import region_meta
@@ -151,7 +151,8 @@ class StatusServer:
             EMULATED_VERSION, GIT_HASH
         ).set(1)
         metrics.gauge("tikv_server_cpu_cores_quota", "CPU cores that the server may use.").labels().set(cpu_count())
-        metrics.gauge("tikv_server_memory_quota_bytes", "Memory that the server may use.").labels().set(memory_quota())
+        memory = metrics.gauge("tikv_server_memory_quota_bytes", "Memory that the server may use.")
+        memory.labels().set(self._online.memory_quota)
         sizes = metrics.gauge("tikv_store_size_bytes", "The size of the store.", ("type",))
         engine_size = metrics.gauge("tikv_engine_size_bytes", "The size of the engine's files.", ("db", "type"))
         regions = metrics.gauge("tikv_raftstore_region_count", "Regions on the store.", ("type",))

@@ -15,6 +15,7 @@ from drillyard.emulator.host.metrics import Registry
 from drillyard.system import environment
 
 EVENT_LOOP = "raftstore_0"
+OTHER_THREAD = "store_writer_0"  # the thread that syncs, and helpers, which all have the name of the interpreter
 TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
 
 
@@ -37,5 +38,5 @@ def _read_thread_cpu_times() -> Iterator[tuple[int, str, float]]:
                 name, _, rest = (task / "stat").read_text().partition("(")[2].rpartition(")")
                 user, system = rest.split()[11:13]
                 number = int(task.name)
-                is_event_loop = number == os.getpid()
-                yield number, EVENT_LOOP if is_event_loop else name, (int(user) + int(system)) / TICKS_PER_SECOND
+                name = EVENT_LOOP if number == os.getpid() else name if name.startswith("rocksdb") else OTHER_THREAD
+                yield number, name, (int(user) + int(system)) / TICKS_PER_SECOND
