@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
-from functools import partial
+from functools import cache, partial
 from typing import Any
 
 from drillyard.access import ClusterAccess
@@ -22,6 +23,7 @@ from drillyard.wire.keys import KEYSPACE_BOUNDS, encode
 STEP_TIMEOUT_S = 120.0
 HEALTHY_TIMEOUT_S = 90.0  # timeout for the cluster to become healthy after the setup, and again under load
 POLL_S = 0.3
+ASK_AGAIN_S = 3.0  # PD may have refused or cancelled a scheduling operator
 MAX_PLACED_RANGES = 24
 STORE_LIMIT = 600  # replica moves per minute; PD's default of 15 assumes 96 MiB regions
 # Real PD makes these splits by itself. The setup makes them on emulated servers, so that both have the same regions.
@@ -146,6 +148,12 @@ def _stores_across_zones(zones: Mapping[int, str], number: int) -> list[int]:
 async def _place_regions(cluster: ClusterAccess, stores_of: Placement) -> None:
     """Move each region to the stores for its number, of which the first leads. PD may move it afterwards."""
     replicas, placed = await cluster.pd.max_replicas(), set[int]()
+    stores_of, asked_at = cache(stores_of), dict[tuple[int, str], float]()
+
+    async def ask(region_id: int, name: str, **more: object) -> None:
+        if (now := cluster.clock.monotonic()) - asked_at.get((region_id, name), -math.inf) >= ASK_AGAIN_S:
+            asked_at[region_id, name] = now
+            await _add_scheduling_operator(cluster, region_id, name, **more)
 
     async def is_placed() -> bool:
         listed = sorted(await _list_regions(cluster), key=_is_beside_the_load)
@@ -155,12 +163,9 @@ async def _place_regions(cluster: ClusterAccess, stores_of: Placement) -> None:
             if region.region_id in placed:
                 continue
             if {peer.store_id for peer in region.peers} != set(wanted):
-                roles = ["voter"] * len(wanted)
-                await _add_scheduling_operator(
-                    cluster, region.region_id, "transfer-region", to_store_ids=wanted, peer_roles=roles
-                )
+                await ask(region.region_id, "transfer-region", to_store_ids=wanted, peer_roles=["voter"] * len(wanted))
             elif region.leader_store != first:
-                await _add_scheduling_operator(cluster, region.region_id, "transfer-leader", to_store_id=first)
+                await ask(region.region_id, "transfer-leader", to_store_id=first)
             else:
                 placed.add(region.region_id)
         return all(region.region_id in placed for region in regions)
