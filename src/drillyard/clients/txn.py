@@ -28,6 +28,7 @@ from typing import Any
 
 from drillyard.clients.calls import CallFailed, Dial, OnCall, dial_directly, ignore_call
 from drillyard.clients.region_requests import (
+    ENTRY_TOO_LARGE,
     RegionRequestSender,
     RequestEffect,
     RequestMaybeApplied,
@@ -49,6 +50,11 @@ class CommitOutcome:
     result: AttemptResult
     commit_ts: int = 0
     reason: str = ""
+    is_final: bool = False  # a retry would fail in the same way
+
+    @classmethod
+    def of_failure(cls, failure: CallFailed) -> CommitOutcome:
+        return cls(AttemptResult.FAILED, reason=failure.text, is_final=failure.kind == ENTRY_TOO_LARGE)
 
 
 class TxnClient:
@@ -263,7 +269,7 @@ class Transaction:
             commit_ts = await self._client.timestamps.get(until)
         except CallFailed as failure:
             await self.rollback()
-            return CommitOutcome(AttemptResult.FAILED, reason=failure.text)
+            return CommitOutcome.of_failure(failure)
         outcome = await self._commit_primary(commit_ts, until)
         if outcome.result is AttemptResult.OK:
             self._client.run_in_background(self._commit_secondaries(outcome.commit_ts))

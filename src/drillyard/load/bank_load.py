@@ -2,7 +2,8 @@
 
 Half of the transfers are optimistic and half are pessimistic. A transfer that definitely failed, for example on a
 write conflict or a leader change, is retried until the operation times out, as in a real application. A transfer with
-an unknown outcome is never retried. A read operation fetches all accounts from a single snapshot.
+an unknown outcome is never retried, and nor is one that is too large for a store. A read operation fetches all accounts
+from a single snapshot.
 """
 
 from __future__ import annotations
@@ -137,7 +138,7 @@ class BankLoad:
         pauses = RetryBackoff(asyncio.get_running_loop().time() + self._timeout_s)
         while True:
             outcome = await self._attempt_transfer(giver, taker, is_pessimistic)
-            if outcome.result is not AttemptResult.FAILED or not await pauses.wait():
+            if outcome.result is not AttemptResult.FAILED or outcome.is_final or not await pauses.wait():
                 return outcome, account_key(self._properties.table, giver)
 
     async def _attempt_transfer(self, giver: int, taker: int, is_pessimistic: bool) -> CommitOutcome:
@@ -153,7 +154,7 @@ class BankLoad:
         except CallFailed as failure:
             if transaction is not None:
                 await transaction.rollback()
-            return CommitOutcome(AttemptResult.FAILED, reason=failure.text)
+            return CommitOutcome.of_failure(failure)
         amount = self._rng.randrange(balance_of(read[giver]) + 1)
         written = {
             giver: self._next_account_value(balance_of(read[giver]) - amount),
