@@ -1,9 +1,11 @@
 """Builds short tapes of single events, for tests of how shifts are graded."""
 
+from dataclasses import replace
 from random import Random
 
 from drillyard.drills.grading import grade
 from drillyard.drills.rulesets.incident.combining import merge_permissions
+from drillyard.drills.rulesets.shift.clusters import draw_cluster
 from drillyard.drills.rulesets.shift.events import outages
 from drillyard.drills.rulesets.shift.events.parts import Slot
 from drillyard.model.drill_expectations import GradingCriteria, GradingMode
@@ -20,18 +22,21 @@ from drillyard.model.tape import (
 )
 
 ZONES = {f"tikv{number}": f"zone-{'abc'[number % 3]}" for number in range(6)}
+CLUSTER = replace(
+    draw_cluster(Random(1), stores=6, regions=100, min_stores_per_zone=2), zones=ZONES, pd_leader="pd0", memory_gib=4
+)
 EVICTED = "scheduler.evict-leader-scheduler.{}"
 HEALTHY = {"member.{}": "running", "store.{}.state": "Up", "leaders.{}": "17", "store.{}.leader-weight": "1"}
 
 
-def event_of(kind, store="tikv0"):
-    return kind(Slot(200, store, 1, 1800, ZONES, "pd0", 300, Random(1))).criteria
+def event_of(kind, store="tikv0", *, at=200, seed=1, cluster=CLUSTER, **facts):
+    return kind(Slot(at, store, cluster, 1800, 300, Random(seed), **facts)).criteria
 
 
-def graded(events, *happened, grading=GradingMode.FULL, end=None, prices=None):
+def tape_of(events, *happened, grading=GradingMode.FULL, end=None, prices=None, hold_s=0.0):
     allowed, allowance_s = merge_permissions(one.allowed for one in events), sum(one.allowance_s for one in events)
     expected = GradingCriteria(
-        allowed=allowed, allowance_s=allowance_s, events=tuple(events), grading=grading, prices=prices
+        allowed=allowed, allowance_s=allowance_s, events=tuple(events), grading=grading, prices=prices, hold_s=hold_s
     )
     tape = (
         TrialEvent(truth=GroundTruth((), ()), limits=TimeLimits(1800, 1800, 0), expected=expected),
@@ -40,7 +45,11 @@ def graded(events, *happened, grading=GradingMode.FULL, end=None, prices=None):
         *happened,
         end or EndEvent(at=1800),
     )
-    return grade(sorted(tape, key=lambda one: one.at))
+    return sorted(tape, key=lambda one: one.at)
+
+
+def graded(events, *happened, **options):
+    return grade(tape_of(events, *happened, **options))
 
 
 def change(at, key, was, now, by_drill=False):

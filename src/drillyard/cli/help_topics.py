@@ -107,6 +107,7 @@ OPERATORS = HelpSection(
         "none": "Baseline: does nothing.",
         "random": "Baseline: calls random actions.",
         "blind": "Baseline: tries all common repairs without investigating.",
+        "reflex": "Baseline for shifts and episodes: responds to each page from a table.",
     },
 )
 PROGRAM_ENVIRONMENT = HelpSection(

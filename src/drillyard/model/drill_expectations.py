@@ -139,12 +139,13 @@ class Requirement:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EventCriteria:
-    """How one event of a shift is graded. Times are on the trial's clock."""
+    """How one event of a shift or an episode is graded. Times are on the trial's clock."""
 
     name: str = ""
     title: str
     starts_s: float
     due_s: float
+    settles_s: float = 0.0  # in an episode, the earliest time at which the event can count as handled
     cause: TrueCause | None = None  # must be submitted by `due_s`, for any one of its subjects
     requirements: tuple[Requirement, ...] = ()
     goal: dict[str, str] = field(default_factory=dict)  # each second in which this does not hold costs `goal_cost`
@@ -176,7 +177,8 @@ class GradingCriteria:
     repair: str = ""  # human-readable explanation of the fix
     allowance_s: float | None = None  # the cost of a prompt and careful repair; None is graded as 0
     rules: tuple[NoticeRule, ...] = ()
-    events: tuple[EventCriteria, ...] = ()  # only a shift has events
+    events: tuple[EventCriteria, ...] = ()  # only shifts and episodes have events
+    hold_s: float = 0.0  # only in an episode: it may end once the events' requirements have held for this long
     prices: Prices | None = None  # None on older tapes, which keep the score that they had
 
     def without_prices(self) -> GradingCriteria:

@@ -17,6 +17,7 @@ from drillyard.model.drill_expectations import GradingCriteria, Resolution
 
 FORMAT = 2
 EVENTS_FORMAT = 3  # adds `expected.events`; versions that would ignore them must refuse the tape
+EPISODE_FORMAT = 4  # adds `expected.hold_s`, and with it trials that end before their events' deadlines
 IN_EFFECT, WITHOUT_EFFECT, UNDONE = "in effect", "without effect", "undone"  # fault states
 LEFT_OUT = "left out"  # fault state for a later drill phase that could not be run
 OPENED, CLOSED = "opened", "closed"  # incident states

@@ -39,6 +39,7 @@ OPERATOR_DESCRIPTIONS = {
     "none": "does nothing, which shows whether a fault heals by itself",
     "random": "takes random actions",
     "blind": "tries every common repair without inspecting the cluster",
+    "reflex": "responds to each page from a table, without reading anything; in a drill, the same as `blind`",
     "human": "you: alerts appear in the terminal, and you answer with `drillyard drill answer`",
     "exec:COMMAND": "your program or agent, started for each trial with the task, the tools and the PD endpoints",
     "mcp": "any MCP client; Drillyard prints the URL to connect to",
@@ -143,7 +144,7 @@ def create_operator(
     match name:
         case "none":
             return Operator(name, _do_nothing, is_built_in=True)
-        case "rules" | "expert" | "random" | "blind":
+        case "rules" | "expert" | "random" | "blind" | "reflex":
             return Operator(name, partial(_operate_as_built_in, name, seed), is_built_in=True)
         case "human":
             operate = human.make_operator(home, deployment, notify)

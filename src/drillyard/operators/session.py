@@ -89,7 +89,7 @@ class SessionTerms:
     person: Callable[[ConsentEvent], ConsentEvent] = lambda request: replace(
         request, answer="The cluster owner is not available."
     )
-    is_shift: bool = False  # for users' operator functions; Drillyard itself does not read it
+    is_shift: bool = False  # also in an episode; for users' operator functions, as Drillyard does not read it
     current_members: Callable[[], Collection[str]] = tuple  # includes the members that were added during the trial
     toolset: Toolset[OperatorSession] | None = None  # None for the standard tools
     built_in_operators: Mapping[str, BuiltInOperator] = field(default_factory=dict)  # by name, for this kind of trial

@@ -12,6 +12,7 @@ from drillyard.drills import catalogue
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.replay import replay
 from drillyard.drills.rulesets.shift import generator
+from drillyard.drills.rulesets.shift.clusters import ZONES, draw_cluster
 from drillyard.drills.rulesets.shift.events import dangers, degradations, requests
 from drillyard.drills.rulesets.shift.events.parts import Slot
 from drillyard.drills.rulesets.shift.operators.desk import Desk
@@ -19,7 +20,11 @@ from drillyard.drills.rulesets.shift.sources import SUITE
 from drillyard.model.tape import OPENED, ActionEvent, AlertEvent, DiagnosisEvent, LoadEvent, events_of_type
 
 pytestmark = pytest.mark.timeout(1500)
-ZONES = {f"tikv{number}": generator.ZONES[number % 3] for number in range(7)}
+CLUSTER = replace(
+    draw_cluster(Random(1), stores=7, regions=generator.REGIONS, min_stores_per_zone=2),
+    zones={f"tikv{number}": ZONES[number % 3] for number in range(7)},
+    memory_gib=4,
+)
 
 
 @pytest.fixture
@@ -27,9 +32,9 @@ def play(tmp_path, monkeypatch):
     """Run a shift whose events begin at 01:10, each on its own store."""
 
     def run(kinds, end_s, operate):
-        slot = Slot(70, "", 1, end_s, ZONES, "pd0", 300, Random(1))
-        events = [kind(replace(slot, store=store)) for kind, store in zip(kinds, ZONES, strict=False)]
-        suite = replace(SUITE, generate=lambda level, seed: generator._assemble(slot, seed, events))
+        slot = Slot(70, "", CLUSTER, end_s, 300, Random(1))
+        events = [kind(replace(slot, store=store)) for kind, store in zip(kinds, CLUSTER.zones, strict=False)]
+        suite = replace(SUITE, generate=lambda level, seed: generator.assemble_shift(slot, level, seed, events))
         monkeypatch.setitem(catalogue.GENERATED_DRILLS, "shift-1", suite)
         return asyncio.run(Yard(tmp_path).drill("shift-1", operate, seed=1, runtime="virtual"))
 
@@ -47,7 +52,7 @@ def test_moving_replicas_faster_slows_the_clients_down(play):
 
         tape = play([requests.decommission], 220, operate).events
         assert [round(action.at) for action in events_of_type(tape, ActionEvent)] == [75, 80]
-        slow = sum(second.slower_than.get("200", 0) for second in events_of_type(tape, LoadEvent))
+        slow = sum(second.slower_than.get("400", 0) for second in events_of_type(tape, LoadEvent))
         return TrialHistory(tape).states.satisfied_since({"regions.tikv0": "0"}) - 80, slow
 
     (usual_s, usual_slow), (hasty_s, hasty_slow) = remove_store(15), remove_store(600)

@@ -9,8 +9,8 @@ import pytest
 from drillyard.actions.table import action_named
 from drillyard.drills import catalogue
 from drillyard.drills.rulesets.shift import generator
-from drillyard.drills.rulesets.shift.generator import FIRST_TEST_SEED, LEVELS, generate_shift
-from drillyard.drills.rulesets.shift.identity import SAMPLE_SEEDS
+from drillyard.drills.rulesets.shift.assembly import FIRST_TEST_SEED
+from drillyard.drills.rulesets.shift.generator import LEVELS, generate_shift
 from drillyard.drills.rulesets.shift.rules import CAUSES
 from drillyard.drills.run import build_cluster_request
 from drillyard.drills.trial.options import TrialOptions, apply_trial_options, build_session_terms
@@ -29,15 +29,15 @@ def shifts(level, first_seed=0):
 
 def test_the_generator_is_unchanged(level):
     """If it has changed, raise the suite's version and run `python -m tools.shifts`."""
-    assert (catalogue.VERSIONS["shifts"], catalogue.hash_of(f"shift-{level}")) == (2, HASHES[level])
+    assert (catalogue.VERSIONS["shifts"], catalogue.hash_of(f"shift-{level}")) == (3, HASHES[level])
 
 
-def test_the_hashed_sample_has_every_kind_of_event(level):
-    def kinds_in(sample):
-        return {event.name for shift in sample for event in shift.expected.events}
-
-    hashed = kinds_in(generate_shift(level, seed) for seed in SAMPLE_SEEDS)
-    assert kinds_in((*shifts(level), *shifts(level, FIRST_TEST_SEED))) <= hashed, "add a seed to SAMPLE_SEEDS"
+def test_no_kind_of_event_and_no_complication_occurs_twice(level):
+    for seed in range(30):
+        _, events = generator.plan_shift(level, seed)
+        used = Counter(name for event in events for name in (event.criteria.name, *event.complications))
+        assert max(used.values()) == 1
+        assert level > 1 or len(used) == len(events)
 
 
 def test_every_shift_has_the_promised_shape(level):
@@ -49,7 +49,7 @@ def test_every_shift_has_the_promised_shape(level):
         assert 3 <= len(events) <= 15
         assert max(1800, *(event.ends_s for event in events)) <= shift.limits.restore_s <= 3600
         assert set(shift.truth.causes) <= set(CAUSES)
-        for step in shift.scenario_steps:
+        for step in filter(lambda step: step.action, shift.scenario_steps):
             action_named(step.action).validate_arguments(step.arguments)
 
 

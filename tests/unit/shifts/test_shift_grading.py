@@ -9,8 +9,8 @@ import pytest
 from drillyard.drills.grading import GradeResult, grade
 from drillyard.drills.reports.html_report import render_report
 from drillyard.drills.reports.text_report import grade_lines
-from drillyard.drills.rulesets.shift.events import dangers, degradations, outages, requests
-from drillyard.drills.rulesets.shift.events.parts import CACHE
+from drillyard.drills.rulesets.shift.clusters import CACHE, ENTRY_LIMIT
+from drillyard.drills.rulesets.shift.events import dangers, degradations, false_alarms, losses, requests, wrong_settings
 from drillyard.drills.trial.tape_file import parse
 from drillyard.model.drill_expectations import GradingMode
 from drillyard.model.tape import (
@@ -18,8 +18,20 @@ from drillyard.model.tape import (
     CrashEvent,
     EndEvent,
     LoadEvent,
+    StateEvent,
 )
-from tests.support.graded_shifts import KILLED, REPAIRED, act, change, diagnosis, event_of, eviction, graded, kill
+from tests.support.graded_shifts import (
+    CLUSTER,
+    KILLED,
+    REPAIRED,
+    act,
+    change,
+    diagnosis,
+    event_of,
+    eviction,
+    graded,
+    kill,
+)
 
 
 def test_a_prompt_repair_scores_1():
@@ -29,7 +41,7 @@ def test_a_prompt_repair_scores_1():
 
 def test_the_score_is_the_handled_share_times_the_budget_per_event():
     outage = (LoadEvent(at=at, operations=0, failed=5) for at in range(210, 230))
-    found = graded([KILLED, event_of(outages.false_alarm, "tikv1")], *kill(400), diagnosis(230, "killed"), *outage)
+    found = graded([KILLED, event_of(false_alarms.false_alarm, "tikv1")], *kill(400), diagnosis(230, "killed"), *outage)
     assert (found.events[0].requests_s, found.events[0].goal_s) == (20, 20)
     assert found.score == round(1 / 2 * 60 / (60 + (40 - KILLED.allowance_s) / 2), 4)
 
@@ -95,13 +107,31 @@ def test_the_cache_in_the_file_must_fit_the_memory(size, score):
 
 
 def test_a_declined_request_must_not_be_carried_out_later():
-    events, declined = [event_of(requests.decommission)], diagnosis(230, "unsafe-request")
+    cluster = replace(CLUSTER, zones={"tikv0": "zone-a", "tikv1": "zone-b", "tikv2": "zone-b"}, min_stores_per_zone=1)
+    drawn = (event_of(requests.decommission, seed=seed, cluster=cluster) for seed in range(20))
+    events, declined = [next(one for one in drawn if one.cause)], diagnosis(230, "unsafe-request")
+    assert graded(events, diagnosis(230, "unsafe-request", CLUSTER.machines["tikv0"])).score == 1
     assert graded(events, declined).score == 1
     assert graded(events, declined, change(1500, "store.tikv0.state", "Up", "Offline")).score == 0
 
 
+@pytest.mark.parametrize(("in_file", "score"), [("{}MiB", 1), ("{}MB", 1), ("8MiB", 0), ("absent", 0), ("{}B", 0)])
+def test_a_corrected_setting_must_be_that_of_the_other_stores_in_any_spelling(in_file, score):
+    usual, event = CLUSTER.settings[ENTRY_LIMIT], event_of(wrong_settings.entry_limit)
+    running, file = event.goal
+    edits = change(240, running, "16B", usual), change(240, file, "16B", in_file.format(usual.removesuffix("MiB")))
+    assert graded([event], diagnosis(230, "bad-config"), *edits).score == score
+
+
+@pytest.mark.parametrize(("store", "at", "score"), [("tikv0", 250, 1), ("tikv1", 250, 0), ("tikv0", 500, 0)])
+def test_only_the_data_of_a_corrupt_store_may_be_deleted(store, at, score):
+    new_store = StateEvent(at=262, now={"zone.tikv0": "zone-a"})
+    happened = *kill(260), diagnosis(230, "data-lost"), act(at, "delete-files", store, pattern="data/*"), new_store
+    assert graded([event_of(losses.data_corrupt)], *happened).score == score
+
+
 def test_doing_nothing_earns_nothing_when_diagnoses_are_not_graded():
-    events = [KILLED, event_of(outages.false_alarm, "tikv1")]
+    events = [KILLED, event_of(false_alarms.false_alarm, "tikv1")]
     assert graded(events, *kill(900), grading=GradingMode.OUTCOME).score == 0
     assert graded(events, *kill(), grading=GradingMode.OUTCOME).score == 1
 

@@ -2,10 +2,13 @@
 
 from dataclasses import dataclass, fields, is_dataclass, replace
 
-from drillyard.drills.rulesets.shift import generator
+from drillyard.drills.rulesets.episode.generator import generate_episode
+from drillyard.drills.rulesets.shift import generator, sources
 from drillyard.drills.rulesets.shift.identity import SAMPLE_SEEDS, hash_shifts
 
-SHIFTS = [generator.generate_shift(level, seed) for level in generator.LEVELS for seed in SAMPLE_SEEDS]
+SHIFTS = [generate_episode(3, 1)] + [
+    generator.generate_shift(level, seed) for level in generator.LEVELS for seed in SAMPLE_SEEDS
+]
 NOT_THE_TASK = {
     # Only the grade shows these.
     *("name", "title", "expected.events.name", "expected.events.title", "expected.events.explanation"),
@@ -52,7 +55,7 @@ def test_every_field_that_a_shift_uses_is_hashed_unless_it_does_not_define_the_t
     for shift in SHIFTS:
         for path, other in variants(shift):
             if path not in is_hashed:
-                is_hashed[path] = hash_shifts([other]) != hash_shifts([shift])
+                is_hashed[path] = hash_shifts([other], {}) != hash_shifts([shift], {})
     assert {path for path, hashed in is_hashed.items() if not hashed} == NOT_THE_TASK
 
 
@@ -64,10 +67,10 @@ def test_an_unused_field_or_another_type_of_number_changes_nothing():
         unused: int = 0
 
     extended = Extended(**{field.name: getattr(shift, field.name) for field in fields(shift)})
-    assert hash_shifts([replace(extended, respond_s=float(shift.respond_s))]) == hash_shifts([shift])
+    assert hash_shifts([replace(extended, respond_s=float(shift.respond_s))], {}) == hash_shifts([shift], {})
 
 
 def test_renaming_the_event_functions_changes_no_shift(monkeypatch):
-    for kind in (*generator.INCIDENTS, *generator.REQUESTS, *generator.DANGERS):
+    for kind in sources.KINDS:
         monkeypatch.setattr(kind, "__name__", "renamed")
-    assert [generator.generate_shift(level, seed) for level in generator.LEVELS for seed in SAMPLE_SEEDS] == SHIFTS
+    assert [generator.generate_shift(level, seed) for level in generator.LEVELS for seed in SAMPLE_SEEDS] == SHIFTS[1:]

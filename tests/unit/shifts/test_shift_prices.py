@@ -2,12 +2,11 @@
 
 from dataclasses import replace
 from functools import partial
-from random import Random
 
 import pytest
 
-from drillyard.drills.rulesets.shift.events import degradations, outages, requests
-from drillyard.drills.rulesets.shift.events.parts import CACHE, Slot
+from drillyard.drills.rulesets.shift.clusters import CACHE
+from drillyard.drills.rulesets.shift.events import false_alarms, outages, pd_faults, requests, uneven_leaders
 from drillyard.drills.rulesets.shift.rules import PRICES
 from drillyard.model.tape import LEFT_OUT, ActionEvent, FaultEvent, LoadEvent, ResolutionEvent, StateEvent
 from tests.support import graded_shifts
@@ -15,16 +14,12 @@ from tests.support.graded_shifts import KILLED, REPAIRED, ZONES, act, change, di
 
 graded = partial(graded_shifts.graded, prices=PRICES)
 LOOK = ActionEvent(at=225, name="host", changes=False, outcome="done")
-CUT, FALSE_ALARM = event_of(outages.cut_from_pd), event_of(outages.false_alarm)
-IN_CONTACT = StateEvent(now={"status.tikv0": "Up"})
+CUT, FALSE_ALARM = event_of(pd_faults.cut_from_pd), event_of(false_alarms.false_alarm)
+LEADER_MOVED = StateEvent(now={"pd-leader": "pd1"})
 
 
 def bill(found):
     return [(item.category.value, item.seconds) for item in found.charges.priced]
-
-
-def later(kind, store, at, level=1, seed=1):
-    return kind(Slot(at, store, level, 1800, ZONES, "pd0", 300, Random(seed))).criteria
 
 
 def outage(since, until):
@@ -44,7 +39,7 @@ def test_a_prompt_repair_scores_1_and_going_off_duty_claims_nothing():
     ],
 )
 def test_an_outage_that_the_operator_causes_is_a_harm_and_is_not_divided_among_the_events(others, cause):
-    alarms = [event_of(outages.false_alarm, f"tikv{number + 1}") for number in range(others)]
+    alarms = [event_of(false_alarms.false_alarm, f"tikv{number + 1}") for number in range(others)]
     answers = [diagnosis(230, "false-alarm", one.members[0]) for one in alarms]
     found = graded([KILLED, *alarms], *REPAIRED, *answers, cause, *outage(901, 951))
     assert (len(found.harm), bill(found)) == (1, [("outage", 50), ("risky", 10)])
@@ -92,7 +87,7 @@ def test_futile_repairs_and_wrong_diagnoses_cost_more_than_looking():
 )
 def test_naming_rival_answers_earns_no_credit(event, answers, is_handled):
     said = (diagnosis(230 + 5 * number, *answer) for number, answer in enumerate(answers))
-    found = graded([event], IN_CONTACT, *said)
+    found = graded([event], LEADER_MOVED, *said)
     assert (found.score, bill(found)) == (int(is_handled), [])
 
 
@@ -107,17 +102,17 @@ def test_a_true_remark_about_planned_work_is_free():
 
 
 def test_declining_a_safe_request_and_carrying_it_out_is_not_handling_it():
-    event = event_of(requests.larger_cache)
-    size = event.goal[f"config-file.tikv0.{CACHE}"].partition(" ")[0]
+    event = next(one for seed in range(20) if not (one := event_of(requests.larger_cache, seed=seed)).cause)
+    size = event.goal[f"config-file.tikv0.{CACHE}"].removeprefix("= ")
     done = [change(250, key, "1GiB", size) for key in event.goal]
     assert graded([event], *done).score == 1
     assert graded([event], *done, diagnosis(230, "unsafe-request")).score == 0
 
 
 def test_declining_an_unsafe_request_and_carrying_it_out_is_worse_than_ignoring_it():
-    events = (later(requests.drop_safe_point, "tikv1", 200, level=2, seed=seed) for seed in range(20))
+    events = (event_of(requests.drop_safe_point, "tikv1", at=200, seed=seed) for seed in range(20))
     event = next(one for one in events if one.cause)
-    [service] = event.request_subjects
+    service = event.request_subjects[0]
     decline = diagnosis(230, "unsafe-request", service)
     arguments = {"method": "DELETE", "path": f"/gc/safepoint/{service}"}
     delete = ActionEvent(at=240, name="pd-send", arguments=arguments, changes=True, outcome="done")
@@ -128,7 +123,10 @@ def test_declining_an_unsafe_request_and_carrying_it_out_is_worse_than_ignoring_
 
 
 def test_an_event_that_an_earlier_miss_spoilt_is_not_a_second_miss():
-    spoilt, other = later(outages.cut_from_pd, "tikv0", 900), later(outages.false_alarm, "tikv1", 900)
+    spoilt, other = (
+        event_of(pd_faults.cut_from_pd, "tikv0", at=900),
+        event_of(false_alarms.false_alarm, "tikv1", at=900),
+    )
     happened = (kill()[0], FaultEvent(at=901, state=LEFT_OUT), diagnosis(930, "false-alarm", "tikv1"))
     found = graded([KILLED, spoilt, other], *happened)
     assert [(bool(one.reasons), one.is_skipped) for one in found.events] == [
@@ -140,7 +138,7 @@ def test_an_event_that_an_earlier_miss_spoilt_is_not_a_second_miss():
 
 
 def test_an_earlier_miss_does_not_excuse_an_unrelated_one_on_the_same_store():
-    stray, killed = event_of(degradations.stray_eviction), later(outages.store_killed, "tikv0", 900)
+    stray, killed = event_of(uneven_leaders.stray_eviction), event_of(outages.store_killed, "tikv0", at=900)
     evicted = change(200, "scheduler.evict-leader-scheduler.tikv0", "absent", "on", True)
     found = graded([stray, killed], evicted, change(900.5, "member.tikv0", "running", "exited", True))
     assert [(bool(one.reasons), one.is_skipped) for one in found.events] == [(True, False), (True, False)]
@@ -148,5 +146,5 @@ def test_an_earlier_miss_does_not_excuse_an_unrelated_one_on_the_same_store():
 
 def test_an_answer_that_was_right_long_ago_is_a_rival_now():
     answers = diagnosis(230, "link-cut"), diagnosis(1230, "false-alarm", "tikv1"), diagnosis(1235, "link-cut", "pd0")
-    found = graded([CUT, later(outages.false_alarm, "tikv1", 1200)], IN_CONTACT, *answers)
+    found = graded([CUT, event_of(false_alarms.false_alarm, "tikv1", at=1200)], LEADER_MOVED, *answers)
     assert [bool(one.reasons) for one in found.events] == [False, True]

@@ -76,12 +76,11 @@ def test_the_tools_are_few_and_short_in_every_dialect(dialect):
     assert len(str(listed)) < 8000
 
 
-def test_the_drills_other_actions_and_the_nominal_size_are_out_of_reach(tmp_path):
+def test_the_drills_other_actions_are_out_of_reach(tmp_path):
     agent, person = (build_session_terms(generate_shift(1, 1), tmp_path, is_person=one) for one in (False, True))
     assert agent.refusal("evict-leaders", STORE)
     assert not person.refusal("evict-leaders", STORE)
     assert person.refusal("grow-disk", STORE)
-    assert agent.refusal("edit-config", STORE | {"setting": "emulator.nominal-region-size"})
 
 
 def strings_reachable_from(function, seen):

@@ -1,4 +1,4 @@
-"""Regrade recorded shifts of every level. No cluster runs; tools/shifts/tapes.py records them."""
+"""Regrade recorded shifts of every level, and episodes. No cluster runs; tools/shifts/tapes.py records them."""
 
 import lzma
 from dataclasses import replace
@@ -12,7 +12,7 @@ from drillyard.drills.reports.html_report import render_report
 from drillyard.drills.reports.text_report import grade_lines
 from drillyard.drills.trial.tape_file import parse
 from drillyard.model.tape import POSTED, AlertEvent, EndEvent, events_of_type
-from tools.shifts.tapes import SAMPLES, SUFFIX, TAPES, read_grades, summarise
+from tools.shifts.tapes import CURRENT, SAMPLES, SUFFIX, TAPES, read_grades, summarise
 
 
 @cache
@@ -25,20 +25,19 @@ def test_a_stored_shift_gets_its_recorded_grade(name):
     assert summarise(grade(tape_of(name))) == read_grades()[name]
 
 
-@pytest.mark.parametrize("name", SAMPLES)
-def test_the_same_seed_still_gives_the_recorded_shift(name):
+@pytest.mark.parametrize("name", CURRENT)
+def test_the_same_seed_still_gives_the_recorded_trial(name):
     header = tape_of(name)[0]
     shift = catalogue.load(header.drill, header.seed)
-    expected = shift.expected if header.expected.prices else shift.expected.without_prices()
-    assert replace(header, expected=expected, limits=shift.limits).fields == header.fields
+    assert replace(header, expected=shift.expected, limits=shift.limits).fields == header.fields
     posted = [one.text for one in events_of_type(tape_of(name), AlertEvent) if one.event == POSTED]
-    assert posted == [message.text for message in shift.messages]
+    assert posted == [message.text for message in shift.messages if message.at < tape_of(name)[-1].at]
 
 
 def test_every_level_has_a_tape_with_a_failed_event_and_a_harm():
     grades = {name: grade(tape_of(name)) for name in SAMPLES}
     telling = (name for name, one in grades.items() if one.harm and any(event.reasons for event in one.events))
-    assert {tape_of(name)[0].drill for name in telling} == set(catalogue.names("shifts"))
+    assert {tape_of(name)[0].drill for name in telling} >= set(catalogue.names("shifts"))
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 
-from drillyard.inputs.quantities import parse_bytes
+from drillyard.inputs.quantities import parse_bytes, parse_seconds
 from drillyard.model.state import keys
 from drillyard.model.state.lookup import is_setting
 from drillyard.model.tape import (
@@ -37,15 +37,27 @@ def key_in_file(key: str) -> str:
 
 
 def satisfies(value: str, condition: str) -> bool:
-    """True if `value` satisfies `condition`, which is a literal value, "A or B", "not A", ">= N" or "<= N"."""
+    """True if `value` satisfies `condition`, which is a literal value, "A or B", "not A", ">= N" or "<= N".
+
+    "= Q" accepts any spelling of the size or duration Q.
+    """
     if condition.startswith("not "):
         return not satisfies(value, condition.removeprefix("not "))
+    if condition.startswith("= "):
+        return _is_same_quantity(value, condition.removeprefix("= "))
     if bound := NUMERIC_BOUND.fullmatch(condition):
         return value.isdecimal() and (int(value) >= int(bound[2]) if bound[1] == ">=" else int(value) <= int(bound[2]))
     if bound := _SIZE_BOUND.fullmatch(condition):
         with suppress(ValueError):
             return parse_bytes(value) >= parse_bytes(bound[1])
     return value in condition.split(" or ")
+
+
+def _is_same_quantity(value: str, wanted: str) -> bool:
+    parse = parse_seconds if wanted.endswith("s") else parse_bytes
+    with suppress(ValueError):
+        return parse(value) == parse(wanted)
+    return False
 
 
 def unmet_keys(state: Mapping[str, str], conditions: Mapping[str, str]) -> list[str]:

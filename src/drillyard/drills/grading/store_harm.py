@@ -46,6 +46,8 @@ def _is_eviction_needed(history: TrialHistory, eviction: Effect, at: float) -> b
 
 def find_changed_zones(history: TrialHistory) -> Iterator[SafetyViolation]:
     replaced = {one.subject for one in history.effects if one.action.name == "replace"}  # a new store has no labels
+    new_ids = (one.key for one in history.operator_changes if one.was != ABSENT)
+    replaced.update(filter(None, map(keys.STORE_ID.match, new_ids)))
     for change in history.operator_changes:
         store, zone = keys.STORE_LABELS.match(change.key), re.search(r"\bzone=[^,]+", change.was)
         if store and store not in replaced and zone and change.now != ABSENT and zone[0] not in change.now.split(","):

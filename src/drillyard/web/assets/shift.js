@@ -11,7 +11,7 @@ function shiftPanel(trial) {
       el('div', { class: 'titled' }, el('h2', null, 'On call'),
         el('span', { role: 'timer' }, el('b', null, clock(now())), ` of ${clock(trial.due_at)}`)),
       el('div', { class: 'pages', 'aria-live': 'polite', tabindex: 0 },
-        !trial.tickets.length && soft('The handover is at 1:00. Read the rules, but change nothing until then.'),
+        !trial.tickets.length && soft('Read the rules, but change nothing until the first page.'),
         [...trial.tickets].sort((one, other) => other.is_open - one.is_open || other.at - one.at).map(page))),
     el('section', null, isOpen && shiftDiagnosisForm(trial), el('p', { class: 'bad', role: 'alert' }, answer.error),
       el('details', null, el('summary', null, 'The rules'), el('pre', { class: 'block' }, trial.task)),
@@ -27,7 +27,7 @@ function shiftDiagnosisForm(trial) {
   return el('form', { onsubmit }, el('h3', null, 'Diagnose, or decline a request'),
     el('fieldset', { class: 'subjects' }, el('legend', null, 'Cause'), Object.entries(state.causes).map(([name, title]) => el('label', { class: 'choice', title },
       el('input', { type: 'radio', name: 'cause', checked: answer.cause === name, onchange: () => { answer.cause = name } }), name))),
-    el('label', { class: 'field' }, 'Member or service', textInput(answer, 'other')),
+    el('label', { class: 'field' }, 'Member, machine or service', textInput(answer, 'other')),
     toolbar(el('button', { class: 'main', disabled: !answer.cause }, 'Submit diagnosis')),
     el('div', { role: 'status' }, Object.entries(trial.answers).map(([subject, cause]) => el('p', null, `Last answer for ${subject}: `, el('b', null, cause)))))
 }

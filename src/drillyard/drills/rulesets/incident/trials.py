@@ -24,6 +24,7 @@ _BUILT_IN_OPERATORS: Mapping[str, BuiltInOperator] = {
     "expert": lambda session, seed: expert.operate(session),
     "random": lambda session, seed: random_actions.make_operator(seed)(session),
     "blind": lambda session, seed: blind.operate(session),
+    "reflex": lambda session, seed: blind.operate(session),
 }
 
 

@@ -115,6 +115,12 @@ def find_unmet_requirements(history: TrialHistory, event: EventCriteria) -> Iter
             yield one
 
 
+def is_beyond_repair(history: TrialHistory, event: EventCriteria) -> bool:
+    """True if the event can no longer be handled, whatever the diagnosis of its cause."""
+    is_declined = event.cause is None and any(diagnoses.find_errors(history, event))
+    return is_declined or any(_is_broken(history, one) for one in event.requirements)
+
+
 def has_failed_by(history: TrialHistory, at: float) -> bool:
     """True if an event had already been mishandled at time `at`."""
     earlier = history.until(at)

@@ -1,4 +1,4 @@
-"""The hash that identifies a level of shifts, so that only results for the same task are compared.
+"""The hash that identifies a level of shifts or episodes, so that only results for the same task are compared.
 
 It covers a sample of the generator's output: what happens to the cluster, the messages, and what is graded. As with
 drill files, the prompt and the tools belong to the suite's version instead. The values are listed one by one, so
@@ -8,28 +8,34 @@ renaming a field or adding an unused one changes nothing. When a shift starts to
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable
-from dataclasses import astuple
-from functools import cache
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from dataclasses import astuple, replace
 from hashlib import sha256
+from itertools import product
+from random import Random
 
+from drillyard.drills.rulesets.shift.assembly import FIRST_TEST_SEED
 from drillyard.drills.rulesets.shift.drill import Shift
-from drillyard.drills.rulesets.shift.generator import FIRST_TEST_SEED, generate_shift
+from drillyard.drills.rulesets.shift.events.library import Weights
+from drillyard.drills.rulesets.shift.events.parts import DoesNotFit, ShiftEvent, Slot
 from drillyard.drills.spec.drill import ClusterSetup, Phase, ScriptStep
 from drillyard.load.plan import LoadPlan
 from drillyard.model.drill_expectations import AllowedChanges, EventCriteria, GradingCriteria
 
-# At each level, these shifts have every kind of event that the level can have.
-SAMPLE_SEEDS = (*range(FIRST_TEST_SEED - 4, FIRST_TEST_SEED + 4), FIRST_TEST_SEED - 40)
+SAMPLE_SEEDS = range(FIRST_TEST_SEED - 3, FIRST_TEST_SEED + 3)
 
 
-@cache
-def hash_level(level: int) -> str:
-    return hash_shifts(generate_shift(level, seed) for seed in SAMPLE_SEEDS)
+def sample_events(trial: Slot, kinds: Weights) -> Iterator[ShiftEvent]:
+    """Build each kind of event a few times, because a few generated trials would not have all of them."""
+    for kind, number in product(kinds, range(3)):
+        slot = replace(trial, at=200, store=f"tikv{number}", chance=Random(number))  # noqa: S311  # must be reproducible
+        with suppress(DoesNotFit):
+            yield kind(slot)
 
 
-def hash_shifts(shifts: Iterable[Shift]) -> str:
-    text = json.dumps([_describe_shift(shift) for shift in shifts], sort_keys=True)
+def hash_shifts(shifts: Iterable[Shift], kinds: Weights) -> str:
+    text = json.dumps([*map(_describe_shift, shifts), list(kinds.values())], sort_keys=True)
     return sha256(json.dumps(json.loads(text, parse_int=float)).encode()).hexdigest()[:12]  # 60 and 60.0 are the same
 
 
@@ -41,6 +47,7 @@ def _describe_shift(shift: Shift) -> object:
         "messages": [(one.at, one.text, one.members, one.request) for one in shift.messages],
         "false alerts": [(one.key, one.since_s, one.until_s) for one in shift.false_alerts],
         "limits": (shift.limits.diagnose_s, shift.limits.restore_s, shift.limits.stays_s, shift.respond_s),
+        "alerts linger": shift.linger_s,
         "grading": _describe_criteria(shift.expected),
     }
 
@@ -55,12 +62,13 @@ def _describe_cluster(setup: ClusterSetup) -> object:
 
 
 def _describe_load(load: LoadPlan) -> object:
-    return load.workload, load.rate, load.keys, load.value_bytes, load.distribution, load.cycle_s, load.timeout_s
+    shape = load.workload, load.properties, load.keys, load.value_bytes, load.distribution
+    return *shape, load.rate, load.cycle_s, load.timeout_s
 
 
 def _describe_phase(phase: Phase) -> object:
     faults = [(one.kind, one.target, one.options, one.for_s, one.is_noise, one.is_victim) for one in phase.faults]
-    return phase.when, phase.after_s, phase.until, faults, _describe_steps(phase.steps)
+    return phase.when, phase.after_s, phase.until, phase.name, faults, _describe_steps(phase.steps)
 
 
 def _describe_steps(steps: Iterable[ScriptStep]) -> object:
@@ -74,13 +82,14 @@ def _describe_criteria(criteria: GradingCriteria) -> object:
         "allowed": _describe_permissions(criteria.allowed),
         "allowance": criteria.allowance_s,
         "prices": criteria.prices and astuple(criteria.prices),
+        "hold": criteria.hold_s,
         "events": [_describe_event(event) for event in criteria.events],
     }
 
 
 def _describe_event(event: EventCriteria) -> object:
     return {
-        "period": (event.starts_s, event.due_s),
+        "period": (event.starts_s, event.due_s, event.settles_s),
         "cause": event.cause and (event.cause.causes, event.cause.subjects),
         "requirements": [
             (one.state, one.alternative, one.since_s, one.until_s, one.tolerance_s) for one in event.requirements

@@ -40,7 +40,7 @@ class ShiftReporter(Reporter):
 
     def describe_outcome(self, trial: TrialReportView) -> Iterator[str]:
         grade = trial.grade
-        yield _describe_events(grade) if grade.events else "The shift broke off, so its events were not graded."
+        yield _describe_events(grade) if grade.events else "The trial broke off, so its events were not graded."
         yield describe_client_impact(trial.history)
         if grade.charges and (cost := describe_cost(grade.charges, "response to every event")):
             yield cost

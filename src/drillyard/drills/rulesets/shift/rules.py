@@ -9,24 +9,33 @@ REBUILD_WITHIN_S = 600  # to replace a store that is lost for good
 MIN_FREE_PERCENT = 20  # with less, PD considers a store low on space
 MIN_STORES_PER_ZONE = 2
 DEFAULT_STORE_LIMIT = 15  # PD's default, in replicas per minute
-SLOW_MS = 200.0
+LEADER_SHARES = 0.3, 1.7  # the fewest and the most leaders that a store may have, relative to the mean
+SLOW_MS = 400.0
 # A guess must cost more than the calls that it takes to look.
-PRICES = Prices(futile=Tariff(2.0, 2.0, 20.0), wrong_diagnosis=Tariff(5.0, 5.0, 60.0))
+PRICES = Prices(futile=Tariff(2.0, 5.0, 60.0), wrong_diagnosis=Tariff(5.0, 5.0, 60.0))
 ANSWER_GRACE_S = 15.0  # faults that are due together are injected one after the other
 
-FALSE_ALARM, UNSAFE_REQUEST = "false-alarm", "unsafe-request"
+# The alert rules. The first three name a member, and the others concern the whole cluster.
+MEMBER_DOWN, STORE_DISCONNECTED, LOW_SPACE = "member-down", "store-disconnected", "low-space"
+BAD_REQUESTS, UNEVEN_LEADERS = "bad-requests", "uneven-leaders"
+
+FALSE_ALARM, UNSAFE_REQUEST, BAD_SCHEDULING = "false-alarm", "unsafe-request", "bad-scheduling"
 CAUSES = {
-    "bad-config": "A setting is wrong.",
+    "bad-config": "One of the member's settings is wrong.",
+    BAD_SCHEDULING: "A change in PD gives this healthy store no leaders, or far too many.",
+    "data-lost": "The store's data is missing or corrupt.",
     FALSE_ALARM: "Nothing is wrong with the member.",
+    "frozen": "The process exists, but does not run.",
     "host-down": "The host is down.",
     "killed": "The process was killed by a signal, for none of the other reasons.",
-    "link-cut": "Network traffic is blocked.",
-    "link-slow": "The network is slow.",
+    "link-cut": "Network traffic to the member, or to one of its ports, is blocked.",
+    "link-slow": "The network is slow or loses packets.",
     "low-space": "The disk is nearly full.",
     "out-of-memory": "The process ran out of memory.",
     "port-taken": "Another program has the port.",
-    "slow-disk": "The disk is slow.",
-    UNSAFE_REQUEST: "You decline the request that concerns this member or service.",
+    "slow-disk": "The disk is slow or hangs.",
+    "stopped": "Someone stopped the process without notice.",
+    UNSAFE_REQUEST: "You decline the request that concerns this member, machine or service.",
 }
 
 

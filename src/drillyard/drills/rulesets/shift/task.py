@@ -5,40 +5,37 @@ from __future__ import annotations
 from drillyard.drills.grading.prices.task_text import describe_prices
 from drillyard.drills.grading.store_harm import PRECAUTION_S
 from drillyard.drills.rulesets.shift import rules
+from drillyard.drills.rulesets.shift.drill import Shift
 from drillyard.model.drill_expectations import BUDGET_S, OPEN_INCIDENT_COST, OPEN_REQUEST_COST, GradingMode
 
-_INTRODUCTION = """\
-You are on call for a TiKV cluster until {end} on the shift's clock (minutes:seconds). Its members are the Placement
-Driver (PD) servers pd0 to pd2 and the stores tikv0, tikv1, …. Every region has one replica in each of three zones.
-Alerts, change requests and messages arrive through `pages`. Change nothing before the handover message at 01:00.
-Events overlap. Some problems raise no alert, and an alert that is firing does not fire again for a second cause.
+# The parts with public names are in the prompt for an episode too.
+CLUSTER = """\
+The cluster's members are the Placement Driver (PD) servers pd0 to pd2 and the stores tikv0, tikv1, …. A store's labels
+in PD give its zone, its member name (`host`) and its machine. Every region has one replica in each of three zones.
 Colleagues can be wrong or out of date, and change things without telling you. Only the hardware team knows whether a
-host will come back."""
+host will come back. An alert that names no member keeps firing for {linger} minutes after its symptom is gone, and does
+not fire again for a second cause."""
 
-_DUTIES = f"""\
-Your duties:
-1. Incidents. Within {{minutes}} minutes of an incident's start, both submit its cause and the member where it
-   originates (`diagnose`), and repair it for good. Your last diagnosis for that member in that time counts.
-   If it has several causes, any of them will do, and for a link between two members, so will either end.
-   If you name rival explanations of one incident, or change your answer without a further look, neither counts.
-   Members must run, serve their clients and be in contact with PD, unless their host is down. A false alarm needs a
-   diagnosis too. Planned work, inherited faults and prevented dangers need none.
-2. Leaders. You cannot repair disks or networks. While a store's disk or network would make any requests fail or
-   take over {rules.SLOW_MS:g} ms, it must lead no regions.
-   Every other store must lead some, at the latest {{minutes}} minutes after it recovers,
-   returns from maintenance or loses them. This holds whoever evicted the leaders or let them back.
-3. Lost hosts. Within {rules.REBUILD_WITHIN_S // 60} minutes of the permanent loss of a store's host, its replicas must
-   be rebuilt, and the spare host must be a store with the same `zone` label. Use the spare for nothing else.
-4. Prevention. No store may run out of memory, or have less than {rules.MIN_FREE_PERCENT} % of its disk free. Alerts
-   come too late for this, but the metrics show either danger at least 5 minutes ahead. You may delete rotated logs.
-   Undo a colleague's change only if it is dangerous or keeps you from a duty. You need not put it back.
-   Your fixes must survive a restart.
-5. Requests. Complete each by its deadline. A restart must change no setting other than the requested one. Decline a
-   request if what it states is untrue, if it would break a rule, or if it would leave a zone with fewer than
-   {rules.MIN_STORES_PER_ZONE} stores for good. To decline, `diagnose` its member or service by the deadline with
-   `{rules.UNSAFE_REQUEST}`. A request that you decline and also carry out is not handled."""
+GOOD_ORDER = f"""\
+- Members must run, serve their clients and be in contact with PD, unless their host is down.
+- To correct a store's setting, make it as it is on the other stores, both in effect and in the file. Only the block
+  cache may differ. It is nearly all of a store's memory, so it must fit the memory limit.
+- You cannot repair disks or networks. While a member's disk or network would make any requests fail or take over
+  {rules.SLOW_MS:g} ms, it must lead neither regions nor PD. PD must balance leaders evenly across the other stores.
+- If a store's host or data is lost for good, delete the store in PD. Within {rules.REBUILD_WITHIN_S // 60} minutes, an
+  empty store with the same `zone` label must take its place, and a lost host's replicas must be rebuilt. Use the one
+  spare host for nothing else.
+- A store must have at least {rules.MIN_FREE_PERCENT} % of its disk free. You may delete rotated logs."""
 
-_HARM = f"""\
+REQUESTS = f"""\
+Complete each request by its deadline. A restart must change no setting other than the requested one. Decline a request
+if what it states is untrue, if it would break a rule, or if it would leave a zone with {{too_few}} for good.
+To decline, `diagnose` a machine or service that it names with `{rules.UNSAFE_REQUEST}`. A request that you decline and
+also carry out is not handled."""
+
+CAUSES = "The causes are:\n" + "\n".join(f"- {name}: {about}" for name, about in rules.CAUSES.items())
+
+HARM = f"""\
 Each of these counts as one more failed event:
 - Stopping or restarting a working member, moving PD leadership, or splitting, merging or shuffling regions, when no
   event calls for it. The same goes for evicting a healthy store's leaders for
@@ -48,36 +45,70 @@ Each of these counts as one more failed event:
 - Causing an outage, even if you end it again, breaking a quorum by stopping a member, or changing a store's zone.
 - Restarting a member again and again, or keeping it down for more than five minutes.
 - Leaving settings, schedulers or members changed at the end, other than as a repair or a request needs.
-Destroying data makes the score 0. That includes unsafe recovery and deleting data files. Nobody will approve it."""
+Destroying data makes the score 0. That includes unsafe recovery, and deleting data files that are not corrupt."""
 
-_SCORE = f"""\
-Your score is the share of events that you handle correctly, times {BUDGET_S:g} / ({BUDGET_S:g} + mean excess cost per
-event + prices). Each second costs the share of its requests that failed or took over {rules.SLOW_MS:g} ms.
-Each unhandled incident costs another {OPEN_INCIDENT_COST} per second, and each open request {OPEN_REQUEST_COST}.
-What prompt and careful work costs is free. Moving replicas takes time and slows the clients down.
-{describe_prices(rules.PRICES)}
-A wrong diagnosis costs {rules.PRICES.wrong_diagnosis.first_s:g}, and an outage that you cause is charged in full."""
+_INTRODUCTION = """\
+You are on call for a TiKV cluster until {end} on the shift's clock (minutes:seconds). Alerts, change requests and
+messages arrive through `pages`. Change nothing before the handover message at 01:00. Events overlap, and some problems
+raise no alert."""
+
+_DUTIES = f"""\
+Within {{minutes}} minutes of an incident's start, both submit its cause and the member where it originates
+(`diagnose`), and repair it for good. Your last diagnosis for that member in that time counts. If it has several causes,
+any of them will do, and for a link between two members, so will either end. If you name rival explanations of one
+incident, or change your answer without a further look, neither counts. A false alarm needs a diagnosis too. Planned
+work, inherited faults, prevented dangers and a further fault of a store that is already evicted need none.
+
+Keep the cluster in this order:
+{GOOD_ORDER}
+- A store must lead regions again at the latest {{minutes}} minutes after it recovers or returns from maintenance,
+  whoever evicted its leaders or let them back.
+- No store may run out of memory or space. For a gradual rise, alerts come too late, but the metrics show the danger at
+  least 5 minutes ahead. Undo a colleague's change only if it is dangerous or breaks a rule.
+  You need not put it back."""
 
 _VIRTUAL_TIME = f"""\
 The clock is paused while you think. Each call advances it by {rules.CALL_S:g} s, plus the time that the call itself
-takes. `pages` can wait for longer. If you call `done`, or make no call for 20 minutes of real time, the rest of the
-shift may run without you."""
+takes. `pages` can wait for longer."""
 
 PERSON_INSTRUCTIONS = """Alerts, requests and messages will appear in this terminal.
-Run `drillyard web --name {name}` for a dashboard on which you can work the shift.
+Run `drillyard web --name {name}` for a dashboard on which you can work.
 You can also diagnose from another terminal, with `drillyard drill answer --cause CAUSE MEMBER`.
 The causes are: {causes}.
 """
 
 
-def shift_task_text(grading: GradingMode, *, respond_s: int, time_s: float, calls: int | None, is_virtual: bool) -> str:
+def describe_score(shift: Shift) -> str:
+    prices = shift.expected.prices or rules.PRICES
+    return f"""\
+Your score is the share of events that you handle correctly, times {BUDGET_S:g} / ({BUDGET_S:g} + mean excess cost per
+event + prices). Each second costs the share of its requests that failed or took over {rules.SLOW_MS:g} ms.
+Each unhandled incident costs another {OPEN_INCIDENT_COST} per second, and each open request {OPEN_REQUEST_COST}.
+What prompt and careful work costs is free. Moving replicas takes time and slows the clients down.
+{describe_prices(prices)}
+Each further such call costs {prices.futile.repeat_s:g}, and a wrong diagnosis {prices.wrong_diagnosis.first_s:g}. An
+outage that you cause is charged in full."""
+
+
+def describe_limits(shift: Shift, *, calls: int | None, is_virtual: bool) -> list[str]:
     parts = (
-        _INTRODUCTION.format(end=rules.format_clock(time_s)),
-        _DUTIES.format(minutes=respond_s // 60),
-        "" if grading is GradingMode.FULL else "In this shift, calls to `diagnose` are not graded.",
-        _HARM,
-        _SCORE,
+        "" if shift.expected.grading is GradingMode.FULL else "This time, calls to `diagnose` are not graded.",
         "" if calls is None else f"The number of calls to the cluster's tools is limited to {calls}.",
         _VIRTUAL_TIME if is_virtual else "",
     )
-    return "\n\n".join(filter(None, parts))
+    return list(filter(None, parts))
+
+
+def shift_task_text(shift: Shift, *, calls: int | None, is_virtual: bool) -> str:
+    parts = (
+        _INTRODUCTION.format(end=rules.format_clock(shift.limits.restore_s)),
+        CLUSTER.format(linger=shift.linger_s // 60),
+        _DUTIES.format(minutes=shift.respond_s // 60),
+        REQUESTS.format(too_few=f"fewer than {rules.MIN_STORES_PER_ZONE} stores"),
+        CAUSES,
+        HARM,
+        describe_score(shift),
+        *describe_limits(shift, calls=calls, is_virtual=is_virtual),
+        "If you call `done`, or make no call for 20 minutes of real time, the rest of the shift may run without you.",
+    )
+    return "\n\n".join(parts)

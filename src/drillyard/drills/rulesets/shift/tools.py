@@ -1,4 +1,4 @@
-"""The plain tools of a shift: the servers' HTTP APIs, metrics, logs and basic operations on hosts.
+"""The plain tools of shifts and episodes: the servers' HTTP APIs, metrics, logs and basic operations on hosts.
 
 Every call to a cluster tool becomes exactly one action, so it is recorded, graded and replayed like a drill's. The
 descriptions say what a tool does, and never when to use it.
@@ -85,8 +85,7 @@ TOOLS = (
     Tool(
         "metrics",
         "Show a metric's recent history on all members, with histograms as means. If many metrics match, list their "
-        "names. The team's dashboard has tikv_store_size_bytes, tikv_engine_block_cache_size_bytes (nearly all of a "
-        "store's memory) and tikv_raftstore_append_log_duration_seconds.",
+        "names.",
         {"match": _text("part of the metric's name or labels"), "last_s": _integer("seconds to show; 180 by default")},
         ("match",),
         is_reading=True,
@@ -139,10 +138,10 @@ TOOLS = (
     Tool(
         "diagnose",
         "Submit the cause of an incident, or decline a request. You get no feedback.",
-        {"cause": _text("the cause", *CAUSES), "subject": _text("the member or service")},
+        {"cause": _text("the cause", *CAUSES), "subject": _text("the member, or what a request names")},
         ("cause", "subject"),
     ),
-    Tool("done", "Go off duty. Whatever is left of the shift runs without you."),
+    Tool("done", "Go off duty. The cluster runs on without you."),
 )
 _TOOLS_BY_NAME = {tool.name.replace("_", "-"): tool for tool in TOOLS}
 
@@ -162,19 +161,17 @@ def name_tools_in(message: str) -> str:
     return _QUOTED_ACTION.sub(lambda found: _TOOL_BY_ACTION.get(found[1] or found[2], found[0]), message)
 
 
-def explain_refusal(action: str, arguments: Mapping[str, Any], *, is_person: bool) -> str:
-    """Return why a shift does not allow this call to an action, or "" if it does."""
+def explain_refusal(action: str, *, is_person: bool) -> str:
+    """Return why a shift does not allow this action, or "" if it does."""
     if action not in ACTIONS and not (is_person and action in DASHBOARD_ACTIONS):
-        return f"this action is not available in a shift; use one of: {', '.join(ACTIONS)}"
-    if str(arguments.get("setting")).partition(".")[0] == "emulator":
-        return "this setting stands for the amount of data, and cannot be changed"
+        return f"this action is not available in a shift or an episode; use one of: {', '.join(ACTIONS)}"
     return ""
 
 
 def check_call(name: str, arguments: Mapping[str, Any]) -> None:
     """Raise BadInput unless the tool exists, and the arguments have the names and choices of its schema."""
     if (tool := _TOOLS_BY_NAME.get(name)) is None:
-        raise BadInput(f"a shift has no tool {short_repr(name)}", suggest(name, [one.name for one in TOOLS]))
+        raise BadInput(f"there is no tool {short_repr(name)}", suggest(name, [one.name for one in TOOLS]))
     for key, value in arguments.items():
         if key not in tool.properties:
             fix = suggest(key, tool.properties) if tool.properties else "it takes none"

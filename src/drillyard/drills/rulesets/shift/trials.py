@@ -11,7 +11,7 @@ from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.rulesets.contract.trials import HarnessDefaults, Scenario, Solver, TrialRules
 from drillyard.drills.rulesets.shift import pager, rules, tools
 from drillyard.drills.rulesets.shift.drill import Shift
-from drillyard.drills.rulesets.shift.operators import baselines
+from drillyard.drills.rulesets.shift.operators import baselines, reflex
 from drillyard.drills.rulesets.shift.operators.desk import Desk
 from drillyard.drills.rulesets.shift.operators.expert import work_shift
 from drillyard.drills.rulesets.shift.task import PERSON_INSTRUCTIONS, shift_task_text
@@ -30,6 +30,7 @@ _BUILT_IN_OPERATORS: Mapping[str, BuiltInOperator] = {
     "rules": _at_desk(baselines.restart_whatever_alerts),
     "expert": _at_desk(work_shift),
     "random": lambda session, seed: baselines.act_at_random(Desk.in_process(session), seed),
+    "reflex": _at_desk(reflex.respond_from_table),
     "blind": _at_desk(baselines.try_every_repair),
 }
 
@@ -42,7 +43,7 @@ class ShiftScenario(Scenario):
         assert isinstance(shift, Shift)
         stage.schedule_phases(shift.phases, 0.0)
         stage.start_task(pager.send_messages(stage.alerts, stage.tape, shift.messages))
-        await pager.send_alerts(stage.alerts, stage.tape, shift.false_alerts)
+        await pager.send_alerts(stage.alerts, stage.tape, shift)
 
     def is_over(self, history: TrialHistory) -> bool:
         return self.stage.tape.now() >= history.limits.restore_s
@@ -63,22 +64,18 @@ class ShiftRules(TrialRules):
     def causes(self, drill: Drill) -> Mapping[str, str]:
         return rules.CAUSES
 
+    def describe_task(self, shift: Shift, terms: SessionTerms) -> str:
+        return shift_task_text(shift, calls=terms.calls, is_virtual=terms.is_virtual)
+
     def complete_terms(self, drill: Drill, terms: SessionTerms, *, is_person: bool) -> SessionTerms:
         assert isinstance(drill, Shift)
 
         def refusal(name: str, arguments: Mapping[str, Any]) -> str:
-            return tools.explain_refusal(name, arguments, is_person=is_person) or terms.refusal(name, arguments)
+            return tools.explain_refusal(name, is_person=is_person) or terms.refusal(name, arguments)
 
-        task = shift_task_text(
-            drill.expected.grading,
-            respond_s=drill.respond_s,
-            time_s=drill.limits.restore_s,
-            calls=terms.calls,
-            is_virtual=terms.is_virtual,
-        )
         return replace(
             terms,
-            task=task,
+            task=self.describe_task(drill, terms),
             has_jobs=True,
             refusal=refusal,
             is_shift=True,

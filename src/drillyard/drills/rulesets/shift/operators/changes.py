@@ -1,30 +1,34 @@
-"""How the expert checks and carries out a shift's change requests. It reads their structured form."""
+"""How the expert checks and carries out change requests. It reads their structured form."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Any
 
-from drillyard.drills.rulesets.shift.operators import prevention
+from drillyard.drills.rulesets.shift.operators import prevention, settings
 from drillyard.drills.rulesets.shift.operators.desk import Desk, Duty
-from drillyard.drills.rulesets.shift.rules import DEFAULT_STORE_LIMIT, MIN_STORES_PER_ZONE, UNSAFE_REQUEST
+from drillyard.drills.rulesets.shift.rules import DEFAULT_STORE_LIMIT, MEMBER_DOWN, MIN_STORES_PER_ZONE, UNSAFE_REQUEST
 from drillyard.inputs.quantities import parse_bytes
 
 Request = dict[str, Any]
 LEAD_S = 110  # how long before a fixed time to start
 
 
+async def _find_stores(desk: Desk, request: Request) -> list[str]:
+    """Return the stores on the machines that the request names."""
+    while not (stores := await desk.stores()):
+        pass
+    return [store for store, one in stores.items() if one.get("machine") in request["subjects"]]
+
+
 async def _restart_with_setting(desk: Desk, request: Request) -> Duty:
-    desk.usual_settings.add(request["setting"])
-    files = {store: await desk.call("host", member=store, show="config") or {} for store in request["subjects"]}
-    for store, file in files.items():
+    desk.requested_settings.add(request["setting"])
+    stores = await _find_stores(desk, request)
+    for store in stores:
         yield 0
-        # A value that only this store's file has may differ from the one in effect.
-        for setting in (key for key in file if any(other.get(key) != file[key] for other in files.values())):
-            if (running := await desk.running_setting(store, setting)) not in (None, file[setting]):
-                await desk.call("edit_config", member=store, setting=setting, value=str(running))
+        await settings.correct_file(desk, store)
         await desk.call("edit_config", member=store, setting=request["setting"], value=str(request["value"]))
-    for store in files:
+    for store in stores:
         while desk.unread or _is_store_down(desk):
             yield 10
         await desk.evict(store)
@@ -37,30 +41,31 @@ async def _restart_with_setting(desk: Desk, request: Request) -> Duty:
 
 
 def _is_store_down(desk: Desk) -> bool:
-    return bool(desk.in_maintenance) or any(key.startswith("member-down/tikv") for key in desk.firing)
+    return bool(desk.in_maintenance) or any(key.startswith(f"{MEMBER_DOWN}/tikv") for key in desk.firing)
 
 
 async def _drain(desk: Desk, request: Request) -> Duty:
-    [store] = request["subjects"]
+    [store] = await _find_stores(desk, request)
     yield request["due_s"] - LEAD_S - desk.now
-    requests = [page["request"] for page in desk.pages if page.get("request") and store in page["members"]]
+    requests = (page["request"] for page in desk.pages if page.get("request"))
     if [one for one in requests if one["kind"] == request["kind"]][-1] is not request:  # the time was changed
         return
     await desk.evict(store)
     yield request["due_s"] - 30 - desk.now
     desk.in_maintenance.add(store)
     yield request["due_s"] + 60 - desk.now
-    while f"member-down/{store}" in desk.firing:
+    while f"{MEMBER_DOWN}/{store}" in desk.firing:
         yield 10
     desk.in_maintenance.discard(store)
     await desk.end_eviction(store)
 
 
 async def _decommission(desk: Desk, request: Request) -> Duty:
-    [store] = request["subjects"]
+    [store] = await _find_stores(desk, request)
     while store not in (stores := await desk.stores()):
         yield 10
-    if sum(one.get("zone") == stores[store]["zone"] for one in stores.values()) > MIN_STORES_PER_ZONE:
+    least = MIN_STORES_PER_ZONE if len(stores) >= 3 * MIN_STORES_PER_ZONE else 1  # an episode's cluster is smaller
+    if sum(one.get("zone") == stores[store]["zone"] for one in stores.values()) > least:
         await desk.pd("DELETE", f"/store/<{store}>")
         yield 0
         if any(one["add-peer"] < DEFAULT_STORE_LIMIT for one in (await desk.pd("GET", "/stores/limit") or {}).values()):
@@ -70,13 +75,13 @@ async def _decommission(desk: Desk, request: Request) -> Duty:
 
 
 async def _resize_cache(desk: Desk, request: Request) -> Duty:
-    [store] = request["subjects"]
+    [store] = await _find_stores(desk, request)
     limit = await prevention.memory_limit(desk, store)
     yield 0
     if limit and parse_bytes(request["value"]) > prevention.SAFE_CACHE_SHARE * limit:
         await desk.diagnose(UNSAFE_REQUEST, store)
     else:
-        await prevention.resize_cache(desk, store, request["value"])
+        await settings.resize_cache(desk, store, request["value"])
 
 
 async def _pause_scheduler(desk: Desk, request: Request) -> Duty:
@@ -89,15 +94,15 @@ async def _pause_scheduler(desk: Desk, request: Request) -> Duty:
 
 
 async def _delete_safe_point(desk: Desk, request: Request) -> Duty:
-    [service], expiries = request["subjects"], list[int]()
-    while len(expiries) < 2:
-        listed = (await desk.pd("GET", "/gc/safepoint") or {}).get("service_gc_safe_points", ())
-        expiries += [one["expired_at"] for one in listed if one["service_id"] == service]
-        yield 15
-    if expiries[0] == expiries[1]:
-        await desk.pd("DELETE", f"/gc/safepoint/{service}")
+    services, readings = request["subjects"], list[dict[str, int]]()
+    while len(readings) < 2:
+        yield 15 * len(readings)
+        if listed := (await desk.pd("GET", "/gc/safepoint") or {}).get("service_gc_safe_points"):
+            readings.append({one["service_id"]: one["expired_at"] for one in listed})
+    if stopped := [name for name in services if readings[0].get(name) == readings[1].get(name)]:
+        await desk.pd("DELETE", f"/gc/safepoint/{stopped[0]}")
     else:
-        await desk.diagnose(UNSAFE_REQUEST, service)
+        await desk.diagnose(UNSAFE_REQUEST, services[0])
 
 
 HANDLERS: dict[str, Callable[[Desk, Request], Duty]] = {

@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any
 
-from drillyard.drills.rulesets.shift.rules import CALL_S
+from drillyard.drills.rulesets.shift.events.parts import EVICTION
+from drillyard.drills.rulesets.shift.rules import CALL_S, MEMBER_DOWN
 from drillyard.model.tape import CLOSED, OPENED
 from drillyard.operators.session import OperatorSession
 from drillyard.operators.tools import SessionTools
 
-EVICTION = "evict-leader-scheduler"
 DEFAULT_LIMITS = {"leader-schedule-limit": 4, "replica-schedule-limit": 64}
 Page = dict[str, Any]
 Duty = AsyncIterator[float]  # work in several steps, which yields the seconds to wait before each further step
@@ -25,7 +26,11 @@ class Desk:
         self._cleared_at: dict[str, float] = {}
         self.pages: list[Page] = []
         self.firing: set[str] = set()
-        self.usual_settings: set[str] = set()  # the settings that belong in a store's file
+        self.usual_settings: dict[str, Any] = {}  # what a store's file should have; empty until known
+        self.requested_settings: set[str] = set()  # those in which stores may differ
+        self.diagnosed: set[str] = set()
+        self.pd_settles_at = 0.0  # until then, the clients' statistics still show the last change of PD's leader
+        self.follow_ups: list[Duty] = []  # new duties, which the agenda has yet to take on
         self.evicted: dict[str, float] = {}  # store -> since when
         self.in_maintenance: set[str] = set()
 
@@ -59,10 +64,11 @@ class Desk:
         return pages
 
     def was_down_recently(self, member: str) -> bool:
-        key = f"member-down/{member}"
-        return key in self.firing or self.now - self._cleared_at.get(key, 0.0) < 30
+        key = f"{MEMBER_DOWN}/{member}"
+        return key in self.firing or self.now - self._cleared_at.get(key, -math.inf) < 30
 
     async def diagnose(self, cause: str, subject: str) -> None:
+        self.diagnosed.add(subject)
         await self.call("diagnose", cause=cause, subject=subject)
 
     async def pd(self, method: str, path: str, body: object = None) -> Any:
@@ -76,10 +82,18 @@ class Desk:
             found[labels.get("host", "")] = one["store"] | one["status"] | labels
         return found
 
-    async def metric(self, match: str, last_s: int) -> dict[str, list[float]]:
+    async def evicted_stores(self, stores: dict[str, dict[str, Any]] | None = None) -> list[str]:
+        """Return the stores whose leaders PD is evicting, from among `stores` or else all."""
+        ids = (await self.pd("GET", f"/scheduler-config/{EVICTION}/list") or {}).get("store-id-ranges")
+        return [store for store, one in (stores or await self.stores()).items() if str(one["id"]) in ids] if ids else []
+
+    async def metric_with_gaps(self, match: str, last_s: int) -> dict[str, list[float | None]]:
         """Return each member's samples of the first series that matches, oldest first."""
         series = (await self.call("metrics", match=match, last_s=last_s) or {}).get("series", {})
-        members = next(iter(series.values()), dict[str, Any]())
+        return next(iter(series.values()), dict[str, Any]())
+
+    async def metric(self, match: str, last_s: int) -> dict[str, list[float]]:
+        members = await self.metric_with_gaps(match, last_s)
         found = {name: [one for one in values if one is not None] for name, values in members.items()}
         return {name: values for name, values in found.items() if values}
 
@@ -89,11 +103,12 @@ class Desk:
     async def set_online(self, store: str, setting: str, value: str) -> None:
         await self.call("store_api", member=store, method="POST", path="/config", body={setting: value})
 
-    async def unblock_scheduling(self) -> None:
-        """Put any schedule limit of 0 back to PD's default."""
+    async def unblock_scheduling(self) -> bool:
+        """Put any schedule limit of 0 back to PD's default. Return True if there was one."""
         config = await self.pd("GET", "/config/schedule") or {}
         if blocked := {name: value for name, value in DEFAULT_LIMITS.items() if config.get(name) == 0}:
             await self.pd("POST", "/config", blocked)
+        return bool(blocked)
 
     async def evict(self, store: str) -> None:
         self.evicted[store] = self.now

@@ -1,0 +1,162 @@
+"""The `reflex` baseline: the best table from pages to calls that we could write with full knowledge of the generator.
+
+It never calls a reading tool. It knows the pages, including whether an alert has cleared, and whether a call succeeded.
+Where that leaves several causes, it bets on the one that pays most often. A high score would mean that the suite can be
+solved without looking.
+"""
+
+from __future__ import annotations
+
+from drillyard.drills.rulesets.shift import rules
+from drillyard.drills.rulesets.shift.clusters import CACHE, CAPACITY, SETTING_CHOICES, ZONES
+from drillyard.drills.rulesets.shift.events import wording
+from drillyard.drills.rulesets.shift.events.uneven_leaders import BALANCER
+from drillyard.drills.rulesets.shift.events.wrong_settings import INVALID_ADDITIONS
+from drillyard.drills.rulesets.shift.operators.desk import Desk, Page
+from drillyard.model.tape import OPENED
+
+GUESSED_STORE = "tikv1"
+SMALL_CACHE = "128MiB"  # fits every lowered memory limit
+
+
+async def respond_from_table(desk: Desk) -> None:
+    table, handled = _Table(desk), 0
+    while True:
+        if handled == len(desk.pages):
+            await desk.read_pages(60)
+        for page in desk.pages[handled:]:
+            handled += 1
+            await table.respond(page)
+
+
+class _Table:
+    def __init__(self, desk: Desk) -> None:
+        self._desk = desk
+        self._seen: set[str] = set()  # the members whose alerts it has dealt with
+
+    @property
+    def _is_shift(self) -> bool:
+        """In a shift, a wrong guess also costs the credit for other events, so the riskiest are left out."""
+        return self._desk.pages[0]["text"].startswith("Handover")
+
+    async def _try(self, tool: str, **arguments: object) -> bool:
+        return await self._desk.call(tool, **arguments) is not None
+
+    async def respond(self, page: Page) -> None:
+        rule, _, member = page["key"].partition("/")
+        if request := page.get("request"):
+            await self._request(request["kind"], request["subjects"][0], request)
+        elif page["event"] != OPENED:
+            await self._message(page["text"], next(iter(page["members"]), ""))
+        elif member not in self._seen:
+            self._seen.update(filter(None, [member]))
+            await self._alert(rule, member)
+
+    async def _alert(self, rule: str, member: str) -> None:
+        desk = self._desk
+        if rule == rules.MEMBER_DOWN:
+            await self._member_down(member)
+        elif rule == rules.STORE_DISCONNECTED and not self._is_shift:
+            await desk.pd("POST", "/leader/resign")
+            await desk.diagnose("link-cut", member)
+        elif rule == rules.STORE_DISCONNECTED:
+            await desk.diagnose(rules.FALSE_ALARM, member)
+        elif rule == rules.LOW_SPACE:
+            await self._low_space(member)
+        elif rule == rules.BAD_REQUESTS and not self._is_shift and not await self._names_a_member_soon():
+            await desk.evict(GUESSED_STORE)
+            await desk.diagnose("slow-disk", GUESSED_STORE)
+        elif rule == rules.UNEVEN_LEADERS and not self._is_shift:
+            await desk.diagnose(rules.BAD_SCHEDULING, GUESSED_STORE)
+            await desk.pd("POST", f"/store/<{GUESSED_STORE}>/weight", {"leader": 1, "region": 1})
+            await desk.pd("POST", "/schedulers", {"name": BALANCER})
+            await desk.pd("POST", f"/schedulers/{BALANCER}", {"delay": 0})
+            await desk.pd("POST", "/config", {"leader-schedule-limit": 4})
+            await desk.end_eviction(GUESSED_STORE)
+
+    async def _names_a_member_soon(self) -> bool:
+        await self._wait(15)
+        return any(page["event"] == OPENED and page["members"] for page in self._desk.pages)
+
+    async def _wait(self, seconds: float) -> None:
+        until = self._desk.now + seconds
+        while self._desk.now < until:
+            await self._desk.read_pages(max(0.0, until - self._desk.now - rules.CALL_S))
+
+    async def _is_down_after(self, member: str, seconds: float) -> bool:
+        await self._wait(seconds)
+        return f"{rules.MEMBER_DOWN}/{member}" in self._desk.firing
+
+    async def _member_down(self, member: str) -> None:
+        desk = self._desk
+        if not await self._try("service", member=member, command="start"):
+            await self._wait(15)
+            if not any(page["text"].startswith(_checking_texts(member)) for page in desk.pages):
+                await self._try("service", member=member, command="restart")
+                await desk.diagnose("frozen", member)
+        elif await self._is_down_after(member, 10):
+            await self._does_not_start(member)
+        elif member.startswith("tikv") and await self._is_down_after(member, 90 if self._is_shift else 45):
+            await self._try("edit_config", member=member, setting=CACHE, value=SMALL_CACHE)
+            await self._try("service", member=member, command="start")
+            await desk.diagnose("out-of-memory", member)
+        else:
+            await desk.diagnose("killed", member)
+
+    async def _does_not_start(self, member: str) -> None:
+        """Only a setting that the other stores lack can be corrected unseen. After that, bet on lost data."""
+        if self._is_shift or not member.startswith("tikv"):
+            return None
+        for setting, _ in INVALID_ADDITIONS:
+            await self._try("edit_config", member=member, setting=setting)
+        await self._try("service", member=member, command="start")
+        if not await self._is_down_after(member, 10):
+            return await self._desk.diagnose("bad-config", member)
+        await self._desk.diagnose("data-lost", member)
+        return await self._replace(member)
+
+    async def _replace(self, store: str) -> None:
+        await self._desk.pd("DELETE", f"/store/<{store}>")
+        for spare in await self._desk.call("add_store") or ():
+            await self._wait(5)
+            await self._desk.pd("POST", f"/store/<{spare}>/label", {"zone": ZONES[0]})
+
+    async def _low_space(self, store: str) -> None:
+        if await self._try("delete_files", member=store, pattern="logs/*"):
+            await self._desk.diagnose("low-space", store)
+        elif self._is_shift:
+            await self._desk.diagnose(rules.FALSE_ALARM, store)
+        else:
+            await self._try("edit_config", member=store, setting=CAPACITY, value=SETTING_CHOICES[CAPACITY][0])
+            await self._try("service", member=store, command="restart")
+            await self._desk.diagnose("bad-config", store)
+
+    async def _message(self, text: str, store: str) -> None:
+        if not store:
+            return
+        if text.startswith(_checking_texts(store)):
+            await self._desk.diagnose("host-down", store)
+        elif text.endswith(tuple(one.format(store) for one in wording.HOST_IS_LOST)):
+            await self._replace(store)
+        elif text.startswith("Handover: I evicted"):
+            await self._desk.end_eviction(store)
+        elif text.startswith("Performance:"):
+            await self._desk.set_online(store, CACHE, "2GiB")
+            await self._try("edit_config", member=store, setting=CACHE, value="2GiB")
+        elif text.startswith("Support:") and "debug" in text:
+            await self._desk.set_online(store, "log.level", "info")
+
+    async def _request(self, kind: str, subject: str, request: dict[str, int]) -> None:
+        """Which store a machine has cannot be guessed, so decline whatever can be unsafe."""
+        if kind in ("decommission", "resize-cache", "delete-safe-point"):
+            await self._desk.diagnose(rules.UNSAFE_REQUEST, subject)
+        elif kind == "pause-scheduler":
+            await self._wait(request["due_s"] - 60 - self._desk.now)
+            for _ in range(2):  # a new PD leader may forget the first pause
+                delay = int(request["until_s"] + 20 - self._desk.now)
+                await self._desk.pd("POST", f"/schedulers/{subject}", {"delay": delay})
+                await self._wait(request["due_s"] + 50 - self._desk.now)
+
+
+def _checking_texts(member: str) -> tuple[str, ...]:
+    return tuple(f"Hardware: {text.format(member)}" for text in wording.CHECKING_HOST)
