@@ -21,6 +21,7 @@ CHILD = "drillyard.campaigns.child"
 # Modules that are imported on first use to keep other commands fast, but that almost every trial needs.
 LAZY_MODULES = (
     "clients.old_locks",
+    *(f"drills.rulesets.{name}.{part}" for name in ("episode", "format_1") for part in ("grading", "tapes", "trials")),
     "emulator.pd.services.cluster",
     "emulator.pd.services.etcd",
     "emulator.pd.services.etcd_gateway",
@@ -35,7 +36,7 @@ LAZY_MODULES = (
 )
 
 
-def _preload_modules() -> None:
+def preload_modules() -> None:
     from drillyard.runtimes.registry import VIRTUAL
 
     gc.disable()
@@ -76,7 +77,7 @@ def _receive_descriptors(requests: socket.socket) -> list[int]:
 
 def main() -> None:
     if sys.platform == "linux":  # do not preload on macOS, where some libraries are not fork-safe
-        _preload_modules()
+        preload_modules()
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)
     requests = socket.socket(fileno=0)
     while handles := _receive_descriptors(requests):

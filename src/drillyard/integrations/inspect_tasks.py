@@ -54,7 +54,7 @@ from drillyard.training.async_environment import AsyncEnvironment
 from drillyard.training.environment import VoidTrial
 from drillyard.training.episode_child import SEPARATION
 
-SHIFTS = catalogue.GENERATED_SUITES["shifts"]
+SHIFTS, EPISODES = catalogue.GENERATED_SUITES["shifts"], catalogue.GENERATED_SUITES["episodes"]
 MAX_IDLE = 3  # stop after this many consecutive replies without a tool call
 SAMPLE = "drillyard:sample"  # key under which Inspect's store holds the sample's UUID
 DRILL_COPY = "drill_copy"  # key under which a sample's metadata holds a user's drill
@@ -105,7 +105,8 @@ _trials: dict[str, _Trial] = {}  # keyed by sample UUID
 def tools(causes: Mapping[str, str] = CAUSES, *, is_shift: bool = False) -> list[Any]:
     """Return the Inspect tools that operate on the current sample's trial.
 
-    To use them with an agent, write `react(tools=tools(), submit=False)`. For the `shifts` task, pass `is_shift`.
+    To use them with an agent, write `react(tools=tools(), submit=False)`. For `shifts` and `episodes`, pass
+    `is_shift`.
     """
     toolset = trial_rules_for(SHIFTS.generate(1, 0).expected).toolset if is_shift else STANDARD_TOOLS
     return [_to_inspect_tool(DIALECTS["standard"](one)) for one in toolset.list_tools(causes)]
@@ -143,6 +144,14 @@ def shifts(
 ) -> Task:
     """The `shifts` suite: generated on-call shifts, by default from the test split and at all three levels."""
     return _build_task(SHIFTS.name, () if level is None else SHIFTS.drill_at(level), seed, trials, reward)
+
+
+@task(name="episodes")
+def episodes(
+    level: int | None = None, seed: int = EPISODES.first_test_seed, trials: int = 20, reward: str = SCORE_REWARD
+) -> Task:
+    """The `episodes` suite: short generated trials, by default from the test split and at all three levels."""
+    return _build_task(EPISODES.name, () if level is None else EPISODES.drill_at(level), seed, trials, reward)
 
 
 @task(name="folder")

@@ -32,7 +32,8 @@ class VoidTrial(RuntimeRefusal):
 class Environment:
     """Runs a drill or a shift on virtual time, one tool call at a time.
 
-    `drill` is a built-in drill, a shift such as `"shift-1"`, or the path of a drill file. `grade`, `time_limit_s` and
+    `drill` is a built-in drill, a generated one such as `"episode-1"` or `"shift-1"`, or the path of a drill file.
+    `grade`, `time_limit_s` and
     `max_calls` are the options of `drill run`. `dialect` is the form of the tool schemas: `standard`, `anthropic`,
     `openai-strict` or `gemini`. `operator` is the agent's name on the tape.
 

@@ -23,7 +23,9 @@ from drillyard.operators.toolset import COMMON_ROUTES
 
 SOURCE = Path(__file__).parents[3] / "src" / "drillyard"
 RULESETS_DIR = SOURCE / "drills" / "rulesets"
-TELLING_FIELD = re.compile(r"(\.is_shift|(criteria|expected|grade|found)\.events|\.closings|\.expected is .*None)$")
+TELLING_FIELD = re.compile(
+    r"(\.is_shift|(criteria|expected|grade|found)\.events|\.closings|(criteria|expected)\.hold_s|\.expected is .*None)$"
+)
 OTHER_USES = {
     "drills/grading/diagnosis.py",  # compares the operator's resolution with the accepted ones
     "drills/grading/mitigation.py",  # asks whether a repair is among the accepted resolutions
@@ -32,7 +34,7 @@ OTHER_USES = {
     "drills/spec/drill.py",  # collects the state keys of all criteria
     "practice/hints.py",  # names the first accepted resolution
 }
-SAMPLE_DRILLS = {"shift": "shift-1", "incident": "host-dead", "format_1": "store-lost"}
+SAMPLE_DRILLS = {"episode": "episode-1", "shift": "shift-1", "incident": "host-dead", "format_1": "store-lost"}
 
 
 def test_every_package_is_registered():

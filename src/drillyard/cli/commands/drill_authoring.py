@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 CLUSTER_OPTIONS = ("topology", "pd_binary", "tikv_binary", "runtime", "version")
 suite_option = option(
     "--suite",
-    help="Select the drills in this suite: basics, oncall, oncall-hard, shifts or a folder of drill files.",
+    help="Select the drills in this suite: basics, oncall, oncall-hard, shifts, episodes or a folder of drill files.",
     metavar="SUITE",
 )
 

@@ -82,7 +82,7 @@ drill.add_command(check)
 def list_(suite: str | None, as_json: bool) -> int:
     """List the built-in drills, or those in a folder.
 
-    Shifts are generated, and are listed only with `--suite shifts`.
+    Shifts and episodes are generated, and are listed only with `--suite shifts` or `--suite episodes`.
     """
     from drillyard.cli import exit_codes
     from drillyard.drills import catalogue
@@ -159,6 +159,7 @@ def runbook(name: str | None) -> int:
         "drill run --suite oncall --operator expert --runtime virtual",
         "drill run --suite ./incidents --random --operator human",
         "drill run --suite shifts --level 2 --operator mcp --runtime virtual",
+        "drill run --suite episodes --level 2 --trials 20 --operator 'exec:python3 agent.py' --runtime virtual",
     ],
 )
 @click.argument("name", metavar="[DRILL]", required=False)
@@ -171,7 +172,9 @@ def runbook(name: str | None) -> int:
     default=1,
 )
 @suite_option
-@option("--level", help="With --suite shifts, run only this level.", metavar="1|2|3", type=click.IntRange(min=1))
+@option(
+    "--level", help="With --suite shifts or episodes, run only this level.", metavar="1|2|3", type=click.IntRange(min=1)
+)
 @option("--all", "is_all", help="Run every drill in --suite (default: basics).")
 @option("--random", "is_random", help="Run a random drill from --suite (default: oncall).")
 @option(

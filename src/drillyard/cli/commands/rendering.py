@@ -204,8 +204,8 @@ def render_agent(example: str) -> int:
 @option(
     "--reward",
     help="The main reward: 1 or 0 (pass), the score from 0 to 1, or the reward from -1 to 1 that also ranks failures "
-    "(training). pass-only omits the extra metrics, so that Harbor computes pass@k. The default is score for shifts, "
-    "and otherwise pass.",
+    "(training). pass-only omits the extra metrics, so that Harbor computes pass@k. The default is score for shifts "
+    "and episodes, and otherwise pass.",
     metavar="pass|score|training|pass-only",
     type=click.Choice(["pass", "score", "training", "pass-only"]),
 )

@@ -67,7 +67,7 @@ def openenv(
 ) -> int:
     """Serve drills to a trainer as an OpenEnv environment.
 
-    Each DRILL is a drill, a shift, a drill file, a suite or a folder of drills. A client chooses among them with
+    Each DRILL is a drill's name, a drill file, a suite or a folder of drills. A client chooses among them with
     `reset(seed=1, drill="store-lost")`. Episodes run on virtual time. Press Ctrl-C to stop the server.
     """
     from drillyard.cli.runner import CommandRun, run

@@ -25,6 +25,7 @@ class RulesetEntry:
 
 
 RULESETS = (  # the first that recognises a trial applies
+    RulesetEntry("episode", lambda criteria: criteria is not None and bool(criteria.hold_s)),
     RulesetEntry("shift", lambda criteria: criteria is not None and bool(criteria.events)),
     RulesetEntry("incident", lambda criteria: criteria is not None and bool(criteria.closings)),
     RulesetEntry("format_1", lambda criteria: True),

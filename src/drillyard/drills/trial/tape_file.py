@@ -18,7 +18,7 @@ from drillyard.inputs.documents import parse_json, replace_surrogates, validate_
 from drillyard.inputs.files import read_lines
 from drillyard.inputs.limits import BadInput, short_repr
 from drillyard.inputs.records import convert
-from drillyard.model.tape import EVENTS, EVENTS_FORMAT, FORMAT, TapeEvent, TapeEventKind, mask_path
+from drillyard.model.tape import EPISODE_FORMAT, EVENTS, FORMAT, TapeEvent, TapeEventKind, mask_path
 
 TICK_S = 0.5
 OTHER_FILE = "pass the tape path that `drillyard drill run` printed"
@@ -63,8 +63,8 @@ def _decode_event(fields: object, place: str, *, is_first: bool) -> TapeEvent | 
         raise NotATape(f"{place} is not a trial header", OTHER_FILE)
     if not is_first and kind == TapeEventKind.TRIAL:
         raise NotATape(f"{place} begins a second trial", "keep each trial in a separate file")
-    if is_first and (found := fields.get("format", FORMAT)) not in range(EVENTS_FORMAT + 1):
-        problem = f"{place}: unsupported format {short_repr(found)} (this version reads up to {EVENTS_FORMAT})"
+    if is_first and (found := fields.get("format", FORMAT)) not in range(EPISODE_FORMAT + 1):
+        problem = f"{place}: unsupported format {short_repr(found)} (this version reads up to {EPISODE_FORMAT})"
         raise OtherFormat(problem, "use the Drillyard version that recorded the tape")
     if kind not in EVENTS:
         return None

@@ -58,7 +58,7 @@ class TrialRules(ABC):
     toolset: Toolset[OperatorSession]
     harness_defaults: HarnessDefaults
     state_interval_s: float  # between two readings of the cluster state
-    # The trial lasts for `limits.restore_s` from the start of its clock, whatever the operator does.
+    # The trial's own schedule sets its time limit, `limits.restore_s`, which counts from the start of its clock.
     has_fixed_length = False
     call_delay_s = 0.0  # on virtual time, how long each call waits for its turn; 0 for the usual
     needs_emulated_stores = ""  # the reason, if it does

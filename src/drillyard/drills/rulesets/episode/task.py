@@ -1,0 +1,36 @@
+"""The prompt for an episode. It states every rule, and is the same for all episodes."""
+
+from __future__ import annotations
+
+from drillyard.drills.rulesets.episode.ending import UNATTENDED_S
+from drillyard.drills.rulesets.shift import task
+from drillyard.drills.rulesets.shift.drill import Shift
+
+_INTRODUCTION = """\
+You are on call for a TiKV cluster. One or two incidents or change requests are about to begin. Wait for them with
+`pages`, and change nothing before the first page."""
+
+_DUTIES = f"""\
+Within {{minutes}} minutes of an incident's start, submit its cause and the member where it originates (`diagnose`), and
+bring the cluster into the order below. A false alarm needs a diagnosis too. For a link between two members, either end
+will do. Your last diagnosis for a member counts, unless you also name a rival explanation.
+{task.GOOD_ORDER}"""
+
+_ENDING = f"""\
+The episode ends by itself once you have given your diagnoses and the cluster has been in order for {{hold_s:g}} s.
+After `done`, the cluster has at most {UNATTENDED_S:g} s to get there."""
+
+
+def episode_task_text(episode: Shift, *, calls: int | None, is_virtual: bool) -> str:
+    parts = (
+        _INTRODUCTION,
+        task.CLUSTER.format(linger=episode.linger_s // 60),
+        _DUTIES.format(minutes=episode.respond_s // 60),
+        task.REQUESTS.format(too_few="no store"),
+        task.CAUSES,
+        task.HARM,
+        task.describe_score(episode),
+        *task.describe_limits(episode, calls=calls, is_virtual=is_virtual),
+        _ENDING.format(hold_s=episode.expected.hold_s),
+    )
+    return "\n\n".join(parts)
