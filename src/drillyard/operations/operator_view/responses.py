@@ -17,7 +17,7 @@ _ERRNO = re.compile(r"\[Errno \d+\] ")
 _ERROR_REWORDINGS = tuple(
     (re.compile(pattern), text)
     for pattern, text in (
-        (r"; run `drillyard watch[^`]*` to record them", ""),
+        (r"; run `[^`]*` to record them", ""),
         (r"`drillyard (?:verify|status|diagnose)[^`]*`", "`members`"),
         (r"\bdrillyard (?:act )?(?=[a-z])| --name[ =][\w.-]+", ""),
         (r" in the emulator| on the (?:virtual|local) runtime", ""),
