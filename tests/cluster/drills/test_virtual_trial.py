@@ -228,7 +228,7 @@ def test_a_truncated_answer_does_not_depend_on_the_path_of_the_home(tmp_path):
         return [event.answer for event in events_of_type(trial.events, ActionEvent)]
 
     found = answers(tmp_path / "a")
-    assert any("~/deployments/drill/config/" in answer for answer in found)
+    assert any("/srv/tikv/config/" in answer for answer in found)
     assert found[-1].endswith("…")
     assert answers(tmp_path / ("long" * 50)) == found
 
