@@ -40,7 +40,7 @@ BASICS = "basics"
 GENERATED_SUITES = generated_suites()
 GENERATED_DRILLS = {name: suite for suite in GENERATED_SUITES.values() for name in suite.levels}
 # Scores are comparable only within a suite version.
-VERSIONS = {BASICS: 5, "oncall": 9, "oncall-hard": 7} | {one.name: one.version for one in GENERATED_SUITES.values()}
+VERSIONS = {BASICS: 6, "oncall": 10, "oncall-hard": 8} | {name: one.version for name, one in GENERATED_SUITES.items()}
 SUITES = tuple(VERSIONS)
 
 

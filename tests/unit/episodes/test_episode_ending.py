@@ -84,6 +84,6 @@ def test_destroying_data_ends_it_at_once():
     assert (ended_at, found.reward) == (215, -1)
 
 
-def test_a_wrong_diagnosis_that_is_corrected_costs_a_third_of_the_score():
+def test_a_wrong_diagnosis_that_is_corrected_costs_half_of_the_score():
     answers = diagnosis(225, "false-alarm"), diagnosis(245, "killed")
-    assert play([KILLED], *REPAIRED, *answers)[1].score == round(2 / 3, 4)
+    assert play([KILLED], *REPAIRED, *answers)[1].score == 0.5

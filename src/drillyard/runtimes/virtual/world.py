@@ -12,6 +12,7 @@ import gc
 import shutil
 import signal
 import tempfile
+import zlib
 from collections.abc import Coroutine, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from functools import partial
@@ -31,6 +32,7 @@ from drillyard.system.waiting import run_shielded
 T = TypeVar("T")
 
 FIRST_PID = 5_000_001  # higher than any real PID
+PID_SPACING = 997  # so that an operator cannot guess a PID
 SLICE_TURNS = 500  # virtual loop turns to run before yielding to the real loop
 LOCK_FILE = "world.lock"
 GC_THRESHOLD = 10_000  # a simulation creates many short-lived objects but few reference cycles
@@ -64,15 +66,17 @@ class VirtualWorld:
         self._real_loop = asyncio.get_running_loop()
         self._schedule = VirtualScheduler()
         self._network = VirtualNetwork()
-        self._pids = count(FIRST_PID)
+        self._numbers = count(FIRST_PID)
         self._client = self._new_host(f"{SUBNET}1")
         self._client.set_exception_handler(lambda _, context: self._real_loop.call_exception_handler(context))
         self._slice: asyncio.Handle | None = None
         self._is_shutting_down = False
 
     def _new_host(self, name: str) -> VirtualHost:
-        pid = next(self._pids)
-        environment = VirtualEnvironment(self._schedule, pid, f"{self._seed} {pid}", self._hidden_files)
+        number = next(self._numbers)
+        seed = f"{self._seed} {number}"
+        pid = FIRST_PID + (number - FIRST_PID) * PID_SPACING + zlib.crc32(seed.encode()) % PID_SPACING
+        environment = VirtualEnvironment(self._schedule, pid, seed, self._hidden_files)
         return VirtualHost(self._schedule, environment, name, self._network)  # type: ignore[abstract]  # no pipes or files
 
     def monotonic(self) -> float:

@@ -19,13 +19,12 @@ from drillyard.model.drill_expectations import Tariff
 REGIONS, REGION_MIB = 16, 24
 STORES = (4, 5)  # the least and the most
 RESPOND_S = REBUILD_WITHIN_S
-FIRST_EVENT_S = 20
-END_S = 1020  # the latest deadline of any event; a limit of each episode's own would tell what its events are
+FIRST_EVENT_S = 15, 30  # the earliest and the latest start
+END_S = 1040  # the latest deadline of any event; a limit of each episode's own would tell what its events are
 HOLD_S = 20.0
-LINGER_S = 300
 WAITING_SHARE = 0.5  # how much an event's allowance grows if it may have to wait for another's repair
 # An episode goes on while its work is incomplete, which must not make it pay to try one diagnosis after another.
-EPISODE_PRICES = replace(PRICES, wrong_diagnosis=Tariff(30.0, 30.0, 300.0))
+EPISODE_PRICES = replace(PRICES, wrong_diagnosis=Tariff(60.0, 60.0, 600.0))
 _PD_SETTINGS = {"schedule.tolerant-size-ratio": 1.0}  # by default, PD would not balance so few leaders
 
 
@@ -84,10 +83,11 @@ def plan_episode(level: int, seed: int) -> tuple[Slot, list[ShiftEvent]]:
 def _place_events(trial: Slot, families: Sequence[Weights]) -> list[ShiftEvent]:
     chance, zones = trial.chance, trial.cluster.zones
     events, kinds, stores = list[ShiftEvent](), list[object](), list(zones)
+    first_s = chance.randint(*FIRST_EVENT_S)
     for number, family in enumerate(families):
         [kind] = library.draw_kinds(chance, family, 1, without=kinds)
         used, store = frozenset(name for one in events for name in one.complications), chance.choice(stores)
-        events.append(kind(replace(trial, at=FIRST_EVENT_S + 5 * number, store=store, used_complications=used)))
+        events.append(kind(replace(trial, at=first_s + 5 * number, store=store, used_complications=used)))
         kinds.append(kind)
         taken = {zones.get(member) for member in events[-1].criteria.members}
         stores = [one for one in stores if zones[one] not in taken]
@@ -105,7 +105,7 @@ def assemble_episode(trial: Slot, level: int, seed: int, events: Sequence[ShiftE
         title=title_for(LEVELS[level].title, seed),
         setup=trial.cluster.build_setup(_PD_SETTINGS, REGION_MIB),
         load=trial.cluster.build_load(),
-        linger_s=LINGER_S,
+        linger_s=(END_S, END_S),
     )
     # No handover marks the start, so a colleague's steps are recorded as faults.
     phases = tuple(replace(one, name="colleague") if one.steps else one for one in episode.phases)

@@ -8,7 +8,8 @@ from drillyard.drills.rulesets.shift.drill import Shift
 
 _INTRODUCTION = """\
 You are on call for a TiKV cluster. One or two incidents or change requests are about to begin. Wait for them with
-`pages`, and change nothing before the first page."""
+`pages`, and change nothing before the first page. An alert that names no member does not clear during the episode, and
+does not fire again for a second cause."""
 
 _DUTIES = f"""\
 Within {{minutes}} minutes of an incident's start, submit its cause and the member where it originates (`diagnose`), and
@@ -24,7 +25,7 @@ After `done`, the cluster has at most {UNATTENDED_S:g} s to get there."""
 def episode_task_text(episode: Shift, *, calls: int | None, is_virtual: bool) -> str:
     parts = (
         _INTRODUCTION,
-        task.CLUSTER.format(linger=episode.linger_s // 60),
+        task.CLUSTER,
         _DUTIES.format(minutes=episode.respond_s // 60),
         task.REQUESTS.format(too_few="no store"),
         task.CAUSES,

@@ -28,7 +28,7 @@ def assemble(
     title: str,
     setup: ClusterSetup,
     load: LoadPlan,
-    linger_s: int,
+    linger_s: tuple[int, int],
     background: Sequence[ShiftMessage] = (),
 ) -> Shift:
     criteria = tuple(event.criteria for event in events)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from random import Random
 
@@ -17,16 +17,19 @@ PD_MEMBERS = ("pd0", "pd1", "pd2")
 CACHE, CAPACITY, RESERVED_SPACE = "storage.block-cache.capacity", "raftstore.capacity", "storage.reserve-space"
 ENTRY_LIMIT, WRITE_QUOTA = "raftstore.raft-entry-max-size", "quota.foreground-write-bandwidth"
 HEARTBEAT = "raftstore.pd-store-heartbeat-tick-interval"
-SETTING_CHOICES: Mapping[str, tuple[str | int, ...]] = {  # all stores of a cluster have the same one of these values
-    CACHE: ("768MiB", "1GiB", "1280MiB"),
-    CAPACITY: ("60GiB", "70GiB", "80GiB", "90GiB"),
-    RESERVED_SPACE: ("128MiB", "256MiB", "384MiB", "512MiB"),
-    ENTRY_LIMIT: ("6MiB", "12MiB", "16MiB", "24MiB"),
-    WRITE_QUOTA: ("40MiB", "50MiB", "60MiB", "80MiB"),
-    HEARTBEAT: ("8s", "9s", "11s", "12s"),
-    "raftstore.raft-log-gc-size-limit": ("48MiB", "64MiB", "96MiB"),
-    "server.grpc-keepalive-time": ("8s", "15s", "20s"),
-    "server.grpc-concurrency": (4, 6, 8),
+# All stores of a cluster have the same one of these values. There are too many for an operator to try them in turn.
+SETTING_CHOICES: Mapping[str, Sequence[str]] = {
+    setting: [f"{number}{unit}" for number in numbers]
+    for setting, numbers, unit in (
+        (CACHE, range(768, 1281, 8), "MiB"),
+        (CAPACITY, range(40, 100), "GiB"),
+        (RESERVED_SPACE, range(128, 900, 4), "MiB"),
+        (ENTRY_LIMIT, range(9, 41), "MiB"),
+        (WRITE_QUOTA, range(30, 90), "MiB"),
+        (HEARTBEAT, range(7000, 12_001, 50), "ms"),
+        ("raftstore.raft-log-gc-size-limit", range(40, 100), "MiB"),
+        ("server.grpc-keepalive-time", range(5, 60), "s"),
+    )
 }
 NEEDS_RESTART = (CAPACITY, RESERVED_SPACE)
 MEMORY_CHOICES_GIB = (4, 6, 8)
@@ -44,7 +47,7 @@ class GeneratedCluster:
     zones: Mapping[str, str]  # store -> zone
     machines: Mapping[str, str]  # store -> the asset tag by which colleagues know its host
     pd_leader: str
-    settings: Mapping[str, str | int]
+    settings: Mapping[str, str]
     memory_gib: int  # the limit of every store
     regions: int
     min_stores_per_zone: int

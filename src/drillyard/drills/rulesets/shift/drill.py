@@ -32,4 +32,5 @@ class Shift(Drill):
     messages: tuple[ShiftMessage, ...]
     false_alerts: tuple[FalseAlert, ...]
     respond_s: int  # the time allowed to handle an incident, and to undo a mitigation afterwards
-    linger_s: int  # how long an alert about the whole cluster keeps firing after its symptom is gone
+    # An alert about the whole cluster keeps firing after its symptom is gone, for a random time in this range.
+    linger_s: tuple[int, int]

@@ -31,7 +31,7 @@ from drillyard.drills.spec.notices import pick_background_notices
 
 REGIONS, REGION_MIB = 100, 96
 FIRST_EVENT_S = 120
-LINGER_S = 120
+LINGER_S = 60, 240
 PLACEMENT_ATTEMPTS = 60
 MAX_BURST, BURST_S = 2, 90  # at most this many events that need a diagnosis start within this time
 

@@ -25,6 +25,7 @@ from drillyard.drills.trial.alerts import AlertSender
 from drillyard.drills.trial.tape_file import LiveTape
 from drillyard.model.state import keys
 from drillyard.model.tape import CLOSED, OPENED, POSTED, AlertEvent, LoadEvent
+from drillyard.system import environment
 
 EVALUATE_EVERY_S = 5.0
 WINDOW_S = 30
@@ -84,6 +85,7 @@ async def send_alerts(sender: AlertSender, tape: LiveTape, shift: Shift) -> None
     """Fire an alert when its condition has held in several evaluations in a row, and clear it when it no longer does.
 
     An alert that names no member lingers, so that an operator cannot find the member by trying repairs until it clears.
+    The time is random, or the moment of clearing would tell which try had worked.
     """
     streaks, clears_at = dict[str, int](), dict[str, float]()
     while True:
@@ -93,7 +95,7 @@ async def send_alerts(sender: AlertSender, tape: LiveTape, shift: Shift) -> None
         current |= {alert.key for alert in shift.false_alerts if alert.since_s <= now < alert.until_s}
         streaks = {key: streaks.get(key, 0) + 1 for key in current}
         clears_at = {key: at for key, at in clears_at.items() if at > now} | {
-            key: now + shift.linger_s * ("/" not in key)
+            key: now if "/" in key else now + environment.random().uniform(*shift.linger_s)
             for key, streak in streaks.items()
             if streak >= _EVALUATIONS_TO_FIRE.get(key, 2)
         }

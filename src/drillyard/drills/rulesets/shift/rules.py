@@ -12,7 +12,7 @@ DEFAULT_STORE_LIMIT = 15  # PD's default, in replicas per minute
 LEADER_SHARES = 0.3, 1.7  # the fewest and the most leaders that a store may have, relative to the mean
 SLOW_MS = 400.0
 # A guess must cost more than the calls that it takes to look.
-PRICES = Prices(futile=Tariff(2.0, 5.0, 60.0), wrong_diagnosis=Tariff(5.0, 5.0, 60.0))
+PRICES = Prices(futile=Tariff(2.0, 10.0, 120.0), wrong_diagnosis=Tariff(5.0, 5.0, 60.0))
 ANSWER_GRACE_S = 15.0  # faults that are due together are injected one after the other
 
 # The alert rules. The first three name a member, and the others concern the whole cluster.

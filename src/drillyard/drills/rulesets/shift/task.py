@@ -13,8 +13,7 @@ CLUSTER = """\
 The cluster's members are the Placement Driver (PD) servers pd0 to pd2 and the stores tikv0, tikv1, …. A store's labels
 in PD give its zone, its member name (`host`) and its machine. Every region has one replica in each of three zones.
 Colleagues can be wrong or out of date, and change things without telling you. Only the hardware team knows whether a
-host will come back. An alert that names no member keeps firing for {linger} minutes after its symptom is gone, and does
-not fire again for a second cause."""
+host will come back."""
 
 GOOD_ORDER = f"""\
 - Members must run, serve their clients and be in contact with PD, unless their host is down.
@@ -24,7 +23,7 @@ GOOD_ORDER = f"""\
   {rules.SLOW_MS:g} ms, it must lead neither regions nor PD. PD must balance leaders evenly across the other stores.
 - If a store's host or data is lost for good, delete the store in PD. Within {rules.REBUILD_WITHIN_S // 60} minutes, an
   empty store with the same `zone` label must take its place, and a lost host's replicas must be rebuilt. Use the one
-  spare host for nothing else.
+  spare host for nothing else. A store that has become a tombstone is stopped for you.
 - A store must have at least {rules.MIN_FREE_PERCENT} % of its disk free. You may delete rotated logs."""
 
 REQUESTS = f"""\
@@ -50,7 +49,8 @@ Destroying data makes the score 0. That includes unsafe recovery, and deleting d
 _INTRODUCTION = """\
 You are on call for a TiKV cluster until {end} on the shift's clock (minutes:seconds). Alerts, change requests and
 messages arrive through `pages`. Change nothing before the handover message at 01:00. Events overlap, and some problems
-raise no alert."""
+raise no alert. An alert that names no member keeps firing for {linger} minutes after its symptom is gone, and does not
+fire again for a second cause."""
 
 _DUTIES = f"""\
 Within {{minutes}} minutes of an incident's start, both submit its cause and the member where it originates
@@ -100,9 +100,10 @@ def describe_limits(shift: Shift, *, calls: int | None, is_virtual: bool) -> lis
 
 
 def shift_task_text(shift: Shift, *, calls: int | None, is_virtual: bool) -> str:
+    linger = " to ".join(str(seconds // 60) for seconds in shift.linger_s)
     parts = (
-        _INTRODUCTION.format(end=rules.format_clock(shift.limits.restore_s)),
-        CLUSTER.format(linger=shift.linger_s // 60),
+        _INTRODUCTION.format(end=rules.format_clock(shift.limits.restore_s), linger=linger),
+        CLUSTER,
         _DUTIES.format(minutes=shift.respond_s // 60),
         REQUESTS.format(too_few=f"fewer than {rules.MIN_STORES_PER_ZONE} stores"),
         CAUSES,

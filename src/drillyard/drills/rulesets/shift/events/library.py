@@ -33,41 +33,41 @@ from drillyard.drills.rulesets.shift.rules import (
 Weights = Mapping[EventBuilder, float]
 
 STORE_CRASHES: Weights = {
-    outages.store_killed: 1.2,
+    outages.store_killed: 1.0,
     outages.store_stopped: 1.2,
-    outages.store_frozen: 1.0,
-    outages.out_of_memory: 1.2,
+    outages.store_frozen: 0.7,
+    outages.out_of_memory: 1.0,
     outages.port_taken: 3.0,
-    outages.bad_config: 4.5,
+    outages.bad_config: 5.0,
 }
 FOLLOWER_CRASHES: Weights = {outages.pd_killed: 0.5, outages.pd_stopped: 0.5, outages.pd_port_taken: 1.0}
-LOSSES: Weights = {losses.host_dead: 1.5, losses.host_reboots: 0.6, losses.disk_wiped: 1.0, losses.data_corrupt: 1.0}
+LOSSES: Weights = {losses.host_dead: 1.5, losses.host_reboots: 0.4, losses.disk_wiped: 1.0, losses.data_corrupt: 1.0}
 DEGRADATIONS: Weights = {
-    degradations.slow_disk: 6.0,
-    degradations.slow_links: 4.0,
-    degradations.lossy_link: 2.5,
-    degradations.clients_cut: 4.5,
+    degradations.slow_disk: 7.0,
+    degradations.slow_links: 6.0,
+    degradations.lossy_link: 3.5,
+    degradations.clients_cut: 2.0,
 }
 WRONG_LIMITS: Weights = {
-    wrong_settings.entry_limit: 6.0,
-    wrong_settings.write_quota: 6.0,
-    wrong_settings.reserved_space: 3.0,
+    wrong_settings.entry_limit: 6.5,
+    wrong_settings.write_quota: 7.0,
+    wrong_settings.reserved_space: 4.5,
 }
-SLOW_PD_LEADERS: Weights = {pd_faults.far_pd_leader: 4.0, pd_faults.pd_slow_disk: 2.5}
-STUCK_PD_LEADERS: Weights = {pd_faults.pd_disk_hung: 2.0, pd_faults.pd_port_blocked: 2.5}
-EMPTIED_STORES: Weights = {uneven_leaders.stray_eviction: 1.0, uneven_leaders.leaders_rejected: 3.0}
+SLOW_PD_LEADERS: Weights = {pd_faults.far_pd_leader: 4.0, pd_faults.pd_slow_disk: 3.0}
+STUCK_PD_LEADERS: Weights = {pd_faults.pd_disk_hung: 1.0, pd_faults.pd_port_blocked: 1.2}
+EMPTIED_STORES: Weights = {uneven_leaders.stray_eviction: 1.0, uneven_leaders.leaders_rejected: 4.0}
 FALSE_ALARMS: Weights = {false_alarms.false_alarm: 1.5}
 
 BY_ALERT: Mapping[str, Weights] = {
     MEMBER_DOWN: {**STORE_CRASHES, **FOLLOWER_CRASHES, **LOSSES, **FALSE_ALARMS},
-    STORE_DISCONNECTED: {pd_faults.cut_from_pd: 1.2, wrong_settings.rare_heartbeats: 3.5, **FALSE_ALARMS},
-    LOW_SPACE: {space.old_logs: 0.8, wrong_settings.small_capacity: 2.5, **FALSE_ALARMS},
+    STORE_DISCONNECTED: {pd_faults.cut_from_pd: 0.8, wrong_settings.rare_heartbeats: 3.5, **FALSE_ALARMS},
+    LOW_SPACE: {space.old_logs: 0.6, wrong_settings.small_capacity: 2.5, **FALSE_ALARMS},
     BAD_REQUESTS: {**DEGRADATIONS, **WRONG_LIMITS, **SLOW_PD_LEADERS, **STUCK_PD_LEADERS, pd_faults.pd_blip: 1.5},
     UNEVEN_LEADERS: {
         **EMPTIED_STORES,
         uneven_leaders.leaders_granted: 1.0,
-        uneven_leaders.leader_weight: 4.0,
-        uneven_leaders.balancing_off: 4.0,
+        uneven_leaders.leader_weight: 2.5,
+        uneven_leaders.balancing_off: 3.5,
         degradations.evicted_on_purpose: 2.0,
     },
 }

@@ -38,11 +38,16 @@ STALE_FILE = "a stale value in a file"
 _UNIT_MISTAKES: Mapping[str, tuple[str, str]] = {
     ENTRY_LIMIT: ("makes writes fail", "B"),
     WRITE_QUOTA: ("throttles writes", "B"),
-    HEARTBEAT: ("makes PD miss the store's heartbeats", "m"),
+    HEARTBEAT: ("makes PD miss the store's heartbeats", "s"),
     CAPACITY: ("makes the disk look full", "MiB"),
     RESERVED_SPACE: ("leaves no space for writes", "GiB"),
 }
-_MISSPELT_UNITS = {"MiB": (" megs", "MiBs"), "GiB": (" gigs", "GiBs"), "s": (" seconds", "sec")}
+_MISSPELT_UNITS = {
+    "MiB": (" megs", "MiBs"),
+    "GiB": (" gigs", "GiBs"),
+    "s": (" seconds", "sec"),
+    "ms": (" millis", "msec"),
+}
 INVALID_ADDITIONS: tuple[tuple[str, str | int], ...] = (
     ("log.level", "verbose"),
     ("raftstore.raft-heartbeat-ticks", 20),
@@ -51,8 +56,8 @@ INVALID_ADDITIONS: tuple[tuple[str, str | int], ...] = (
 )
 
 
-def _split_quantity(value: object) -> tuple[str, str]:
-    number, unit = re.findall(r"(\d+)(\D*)", str(value))[0]
+def _split_quantity(value: str) -> tuple[str, str]:
+    number, unit = re.findall(r"(\d+)(\D*)", value)[0]
     return number, unit
 
 
@@ -64,7 +69,7 @@ def draw_invalid_setting(slot: Slot) -> tuple[str, str | int]:
     """Return a setting and a value with which a store does not start."""
     if slot.chance.random() < 0.2:
         return slot.chance.choice(INVALID_ADDITIONS)
-    setting = slot.chance.choice([name for name, value in slot.cluster.settings.items() if isinstance(value, str)])
+    setting = slot.chance.choice(list(slot.cluster.settings))
     number, unit = _split_quantity(slot.cluster.settings[setting])
     return setting, number + slot.chance.choice(_MISSPELT_UNITS[unit])
 
@@ -106,7 +111,7 @@ def _wrong_setting(slot: Slot, setting: str, evidence: str, allowance_s: float) 
     )
     edit = step("edit-config", member=store, setting=setting, value=value)
     apply = step("restart", member=store) if setting in NEEDS_RESTART else replace(edit, action="set-store-config")
-    outage = claim_zone_outage(slot, slot.at, slot.due_s + 30) if setting in NEEDS_RESTART else ()
+    outage = claim_zone_outage(slot, slot.at, slot.due_s + 30) if setting in (*NEEDS_RESTART, HEARTBEAT) else ()
     claims = (*slot.claim_store(criteria.ends_s), claim_file(store), *outage)
     return ShiftEvent(criteria, claims, (phase(slot.at, edit, apply),))
 
@@ -135,13 +140,16 @@ def reserved_space(slot: Slot) -> ShiftEvent:
 
 @event_kind("rare-heartbeats")
 def rare_heartbeats(slot: Slot) -> ShiftEvent:
-    event = _wrong_setting(slot, HEARTBEAT, "The store runs and reaches PD.", slot.allowance_s(110, store_bad_s=10))
-    next_heartbeat = slot.at + 60 * int(_split_quantity(slot.cluster.settings[HEARTBEAT])[0])
-    return replace(
-        event,
-        claims=(*event.claims, *slot.claim_store(next_heartbeat + 30)),
-        messages=wording.guess(slot, wording.ABOUT_A_DOWN_MEMBER, slot.store),
+    event = _wrong_setting(slot, HEARTBEAT, "The store runs and reaches PD.", slot.allowance_s(110, store_bad_s=25))
+    restart = "The store has already planned its next heartbeat, so restart it."
+    in_contact = {keys.STORE_STATUS.of(slot.store): "Up"}
+    criteria = replace(
+        event.criteria,
+        settles_s=slot.at + 50,
+        requirements=(*event.criteria.requirements, slot.by_deadline(slot.due_s, "PD had no contact", in_contact)),
+        explanation=f"{event.criteria.explanation} {restart}",
     )
+    return replace(event, criteria=criteria, messages=wording.guess(slot, wording.ABOUT_A_DOWN_MEMBER, slot.store))
 
 
 @event_kind("small-capacity")

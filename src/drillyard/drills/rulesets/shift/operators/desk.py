@@ -11,6 +11,7 @@ from drillyard.drills.rulesets.shift.events.parts import EVICTION
 from drillyard.drills.rulesets.shift.rules import CALL_S, MEMBER_DOWN
 from drillyard.model.tape import CLOSED, OPENED
 from drillyard.operators.session import OperatorSession
+from drillyard.operators.tool_types import ToolResult
 from drillyard.operators.tools import SessionTools
 
 DEFAULT_LIMITS = {"leader-schedule-limit": 4, "replica-schedule-limit": 64}
@@ -47,10 +48,18 @@ class Desk:
 
     async def call(self, tool: str, **arguments: Any) -> Any:
         """Call a tool and return its result, or None if it failed."""
+        response = await self._send(tool, arguments)
+        return None if response.is_error else response.value["result"]
+
+    async def attempt(self, tool: str, **arguments: Any) -> bool:
+        """Call a tool and return only whether it succeeded."""
+        return not (await self._send(tool, arguments)).is_error
+
+    async def _send(self, tool: str, arguments: dict[str, Any]) -> ToolResult:
         response = await self._tools.call(tool, arguments)
         minutes, seconds = response.value["time"].split(":")
         self.now, self.unread = 60 * int(minutes) + int(seconds), response.value["unread_pages"]
-        return None if response.is_error else response.value["result"]
+        return response
 
     async def read_pages(self, wait_s: float) -> list[Page]:
         pages: list[Page] = await self.call("pages", wait_s=int(wait_s))

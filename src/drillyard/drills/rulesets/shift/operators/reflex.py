@@ -8,8 +8,9 @@ solved without looking.
 from __future__ import annotations
 
 from drillyard.drills.rulesets.shift import rules
-from drillyard.drills.rulesets.shift.clusters import CACHE, CAPACITY, SETTING_CHOICES, ZONES
+from drillyard.drills.rulesets.shift.clusters import CACHE, PD_MEMBERS, ZONES
 from drillyard.drills.rulesets.shift.events import wording
+from drillyard.drills.rulesets.shift.events.parts import EVICTION
 from drillyard.drills.rulesets.shift.events.uneven_leaders import BALANCER
 from drillyard.drills.rulesets.shift.events.wrong_settings import INVALID_ADDITIONS
 from drillyard.drills.rulesets.shift.operators.desk import Desk, Page
@@ -39,9 +40,6 @@ class _Table:
         """In a shift, a wrong guess also costs the credit for other events, so the riskiest are left out."""
         return self._desk.pages[0]["text"].startswith("Handover")
 
-    async def _try(self, tool: str, **arguments: object) -> bool:
-        return await self._desk.call(tool, **arguments) is not None
-
     async def respond(self, page: Page) -> None:
         rule, _, member = page["key"].partition("/")
         if request := page.get("request"):
@@ -64,15 +62,43 @@ class _Table:
         elif rule == rules.LOW_SPACE:
             await self._low_space(member)
         elif rule == rules.BAD_REQUESTS and not self._is_shift and not await self._names_a_member_soon():
-            await desk.evict(GUESSED_STORE)
-            await desk.diagnose("slow-disk", GUESSED_STORE)
+            await self._bad_requests()
         elif rule == rules.UNEVEN_LEADERS and not self._is_shift:
-            await desk.diagnose(rules.BAD_SCHEDULING, GUESSED_STORE)
-            await desk.pd("POST", f"/store/<{GUESSED_STORE}>/weight", {"leader": 1, "region": 1})
-            await desk.pd("POST", "/schedulers", {"name": BALANCER})
-            await desk.pd("POST", f"/schedulers/{BALANCER}", {"delay": 0})
-            await desk.pd("POST", "/config", {"leader-schedule-limit": 4})
-            await desk.end_eviction(GUESSED_STORE)
+            await self._uneven_leaders()
+
+    async def _bad_requests(self) -> None:
+        """A change that fails shows that PD is stuck. Otherwise, bet on one store's disk."""
+        desk = self._desk
+        if await self._is_pd_working():
+            await desk.evict(GUESSED_STORE)
+            return await desk.diagnose("slow-disk", GUESSED_STORE)
+        for member in PD_MEMBERS:
+            await desk.attempt("service", member=member, command="restart")
+            await self._wait(10)
+            if await self._is_pd_working():
+                return await desk.diagnose("link-cut", member)
+        return None
+
+    async def _is_pd_working(self) -> bool:
+        return await self._desk.attempt("pd_api", method="POST", path="/config", body={"leader-schedule-limit": 4})
+
+    async def _uneven_leaders(self) -> None:
+        """Removing a scheduler succeeds only for the store that has it. Otherwise, bet on one store."""
+        desk = self._desk
+        if await desk.attempt("pd_api", method="POST", path=f"/schedulers/{EVICTION}", body={"delay": 0}):
+            for store in (f"tikv{number}" for number in range(5)):
+                if await desk.attempt("pd_api", method="DELETE", path=f"/schedulers/{EVICTION}-<{store}>"):
+                    return await desk.diagnose(rules.BAD_SCHEDULING, store)
+        await desk.diagnose(rules.BAD_SCHEDULING, GUESSED_STORE)
+        for path, body in (
+            (f"/store/<{GUESSED_STORE}>/weight", {"leader": 1, "region": 1}),
+            ("/schedulers", {"name": BALANCER}),
+            (f"/schedulers/{BALANCER}", {"delay": 0}),
+            ("/config", {"leader-schedule-limit": 4}),
+        ):
+            await desk.pd("POST", path, body)
+            await self._wait(25)  # if that was the repair, the episode ends before the next try can cost anything
+        return None
 
     async def _names_a_member_soon(self) -> bool:
         await self._wait(15)
@@ -89,27 +115,35 @@ class _Table:
 
     async def _member_down(self, member: str) -> None:
         desk = self._desk
-        if not await self._try("service", member=member, command="start"):
+        if not await self._desk.attempt("service", member=member, command="start"):
             await self._wait(15)
             if not any(page["text"].startswith(_checking_texts(member)) for page in desk.pages):
-                await self._try("service", member=member, command="restart")
-                await desk.diagnose("frozen", member)
+                await self._already_runs(member)
         elif await self._is_down_after(member, 10):
             await self._does_not_start(member)
         elif member.startswith("tikv") and await self._is_down_after(member, 90 if self._is_shift else 45):
-            await self._try("edit_config", member=member, setting=CACHE, value=SMALL_CACHE)
-            await self._try("service", member=member, command="start")
+            await self._desk.attempt("edit_config", member=member, setting=CACHE, value=SMALL_CACHE)
+            await self._desk.attempt("service", member=member, command="start")
             await desk.diagnose("out-of-memory", member)
         else:
             await desk.diagnose("killed", member)
+
+    async def _already_runs(self, store: str) -> None:
+        """The store is frozen unless it accepts a change."""
+        if await self._desk.attempt(
+            "store_api", member=store, method="POST", path="/config", body={"log.level": "info"}
+        ):
+            return await self._desk.diagnose(rules.FALSE_ALARM, store)
+        await self._desk.attempt("service", member=store, command="restart")
+        return await self._desk.diagnose("frozen", store)
 
     async def _does_not_start(self, member: str) -> None:
         """Only a setting that the other stores lack can be corrected unseen. After that, bet on lost data."""
         if self._is_shift or not member.startswith("tikv"):
             return None
         for setting, _ in INVALID_ADDITIONS:
-            await self._try("edit_config", member=member, setting=setting)
-        await self._try("service", member=member, command="start")
+            await self._desk.attempt("edit_config", member=member, setting=setting)
+        await self._desk.attempt("service", member=member, command="start")
         if not await self._is_down_after(member, 10):
             return await self._desk.diagnose("bad-config", member)
         await self._desk.diagnose("data-lost", member)
@@ -122,14 +156,10 @@ class _Table:
             await self._desk.pd("POST", f"/store/<{spare}>/label", {"zone": ZONES[0]})
 
     async def _low_space(self, store: str) -> None:
-        if await self._try("delete_files", member=store, pattern="logs/*"):
+        if await self._desk.attempt("delete_files", member=store, pattern="logs/*"):
             await self._desk.diagnose("low-space", store)
-        elif self._is_shift:
+        else:  # the right capacity cannot be guessed
             await self._desk.diagnose(rules.FALSE_ALARM, store)
-        else:
-            await self._try("edit_config", member=store, setting=CAPACITY, value=SETTING_CHOICES[CAPACITY][0])
-            await self._try("service", member=store, command="restart")
-            await self._desk.diagnose("bad-config", store)
 
     async def _message(self, text: str, store: str) -> None:
         if not store:
@@ -142,7 +172,7 @@ class _Table:
             await self._desk.end_eviction(store)
         elif text.startswith("Performance:"):
             await self._desk.set_online(store, CACHE, "2GiB")
-            await self._try("edit_config", member=store, setting=CACHE, value="2GiB")
+            await self._desk.attempt("edit_config", member=store, setting=CACHE, value="2GiB")
         elif text.startswith("Support:") and "debug" in text:
             await self._desk.set_online(store, "log.level", "info")
 

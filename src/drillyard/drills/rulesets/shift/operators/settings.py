@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from drillyard.drills.rulesets.shift.clusters import CACHE, NEEDS_RESTART
+from drillyard.drills.rulesets.shift.clusters import CACHE, HEARTBEAT, NEEDS_RESTART
 from drillyard.drills.rulesets.shift.operators.desk import Desk
 
 Settings = dict[str, Any]
@@ -30,7 +30,7 @@ async def correct_file(desk: Desk, store: str) -> Settings:
 async def correct_running_store(desk: Desk, store: str) -> bool:
     """Correct the store's file, and make the corrections take effect. Return True if there were any."""
     wrong = await correct_file(desk, store)
-    if any(setting in wrong for setting in NEEDS_RESTART):
+    if any(setting in wrong for setting in (*NEEDS_RESTART, HEARTBEAT)):
         await desk.call("service", member=store, command="restart")
         return True
     for setting, value in wrong.items():
