@@ -71,6 +71,7 @@ nav:
       - Run existing agents: guides/run-existing-agents.md
       - Compare agents: guides/compare-agents.md
       - Train an agent: guides/train-an-agent.md
+      - Run generated episodes: guides/episodes.md
       - Run on-call shifts: guides/shifts.md
       - Serve drills with OpenEnv: guides/openenv.md
       - Configure the topology: guides/topology.md
@@ -98,7 +99,7 @@ nav:
   - Internals:
       - Measured results: internals/results.md
       - Real servers: internals/real-servers.md
-      - Shift results: internals/shifts.md
+      - Episode and shift results: internals/shifts.md
       - Diagnosis accuracy: internals/diagnosis-accuracy.md
       - Health checks: internals/health-checks.md
       - Virtual time: internals/virtual-time.md

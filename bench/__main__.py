@@ -19,6 +19,7 @@ from bench import (
     containers,
     drills,
     environment,
+    episodes,
     etcd_comparison,
     failover,
     fault_cleanup,
@@ -75,6 +76,7 @@ def all_benchmarks(soak_minutes: float = 60.0) -> tuple[Bench, ...]:
         ),
         Bench("campaigns", "campaign throughput, memory use and report time", campaigns.measure, 3, False, 900.0),
         Bench("environment", "cost of resets, steps and open episodes in training", environment.measure, 1, False),
+        Bench("episodes", "cost of a generated episode with `expert`", episodes.measure, 1, False),
         Bench(
             "baselines",
             "pass rates of the built-in operators on the oncall suite",

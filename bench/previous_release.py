@@ -11,26 +11,26 @@ from pathlib import Path
 
 from bench.figures import Results
 
-COMMIT = "3817b689"
+COMMIT, LATEST_COMMIT = "3817b689", "edf29900"
 ROOT = Path(__file__).parents[1]
 
 Variables = dict[str, str]
 
 
-def unpack(folder: Path, results: Results) -> Variables | None:
+def unpack(folder: Path, results: Results, commit: str = COMMIT) -> Variables | None:
     """Extract the release into `folder`, and return the environment variables that make Python import it.
 
     If the commit is not available, as in a shallow clone, mark the comparison as skipped and return None.
     """
-    command = ["git", "-C", str(ROOT), "archive", "--format=zip", COMMIT, "src"]
+    command = ["git", "-C", str(ROOT), "archive", "--format=zip", commit, "src"]
     try:
         archive = subprocess.run(command, capture_output=True, check=True).stdout
     except (OSError, subprocess.CalledProcessError):
-        results.mark_missing(f"the comparison with {COMMIT}", f"it needs a Git clone that has commit {COMMIT}")
+        results.mark_missing(f"the comparison with {commit}", f"it needs a Git clone that has commit {commit}")
         return None
     with zipfile.ZipFile(io.BytesIO(archive)) as files:
-        files.extractall(folder / COMMIT)
-    source = folder / COMMIT / "src"
+        files.extractall(folder / commit)
+    source = folder / commit / "src"
     for tree in (source, ROOT / "src"):
         compileall.compile_dir(tree, quiet=1)  # so that neither version pays for compiling
     return os.environ | {"PYTHONPATH": str(source)}

@@ -32,7 +32,7 @@ WALL_TIME_RATIO = Figure(
 CPU_RATIO = Figure("virtual-cpu", "trial CPU time on the virtual runtime, relative to the local runtime", "x", 0.25)
 TRIAL_CPU = Figure("virtual-seconds", "CPU time per virtual trial", "s")
 IDLE_CPU = Figure("virtual-quiet", "CPU time to simulate 30 idle minutes with upstream timings", "s", 20.0)
-WAITING_MEMORY = Comparison.of("virtual-memory", "memory (RSS) of a virtual trial waiting for its operator", "MB", 1.0)
+WAITING_MEMORY = Comparison.of("virtual-memory", "memory (RSS) of a virtual trial waiting for its operator", "MB")
 FIGURES = (WALL_TIME_RATIO, CPU_RATIO, TRIAL_CPU, IDLE_CPU, *virtual_costs.FIGURES, *WAITING_MEMORY)
 
 DRILLS = ("store-lost", "pd-frozen")
@@ -50,7 +50,7 @@ time.sleep(600)
 def measure(results: Results) -> None:
     with tempfile.TemporaryDirectory(prefix="drillyard-bench-") as folder:
         home = Path(folder)
-        earlier = previous_release.unpack(home, results)
+        earlier = previous_release.unpack(home, results, previous_release.LATEST_COMMIT)
         versions = [dict(os.environ), *([earlier] if earlier else [])]
         for drill in DRILLS:
             (wall_s, cpu_s), (virtual_s, virtual_cpu_s) = (

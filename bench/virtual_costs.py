@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from bench.figures import Figure, Results
 from bench.plan import BenchFailed
-from bench.previous_release import COMMIT, Variables
+from bench.previous_release import LATEST_COMMIT, Variables
 from bench.virtual_scenario import TURN_S, TURNS
 
 SCENARIO_SCRIPT = Path(__file__).with_name("virtual_scenario.py")
@@ -25,8 +25,9 @@ class Comparison(NamedTuple):
     relative: Figure
 
     @classmethod
-    def of(cls, key: str, name: str, unit: str, target_ratio: float) -> Comparison:
-        return cls(Figure(key, name, unit), Figure(f"{key}-ratio", f"{name}, relative to {COMMIT}", "x", target_ratio))
+    def of(cls, key: str, name: str, unit: str) -> Comparison:
+        relative = Figure(f"{key}-ratio", f"{name}, relative to {LATEST_COMMIT}", "x", 1.0)
+        return cls(Figure(key, name, unit), relative)
 
     def record(self, results: Results, current: float, earlier: float | None = None) -> None:
         results.add(self.absolute, current)
@@ -35,11 +36,11 @@ class Comparison(NamedTuple):
 
 
 SECOND = {
-    "small": Comparison.of("second-small", "CPU time per simulated second with 3 stores and 16 regions", "ms", 1 / 3),
-    "large": Comparison.of("second-large", "CPU time per simulated second with 9 stores and 160 regions", "ms", 1 / 3),
-    "no-quorum": Comparison.of("second-no-quorum", "CPU time per simulated second while a quorum is lost", "ms", 0.1),
+    "small": Comparison.of("second-small", "CPU time per simulated second with 3 stores and 16 regions", "ms"),
+    "large": Comparison.of("second-large", "CPU time per simulated second with 9 stores and 160 regions", "ms"),
+    "no-quorum": Comparison.of("second-no-quorum", "CPU time per simulated second while a quorum is lost", "ms"),
 }
-LARGE_SETUP = Comparison.of("setup-large", "CPU time to set up 9 stores and 160 regions", "s", 1 / 3)
+LARGE_SETUP = Comparison.of("setup-large", "CPU time to set up 9 stores and 160 regions", "s")
 FIGURES = tuple(figure for comparison in (*SECOND.values(), LARGE_SETUP) for figure in comparison)
 
 

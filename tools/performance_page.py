@@ -25,6 +25,7 @@ from bench import (
     baselines,
     campaigns,
     environment,
+    episodes,
     etcd_comparison,
     process_regressions,
     saved_results,
@@ -68,6 +69,7 @@ TABLES: Mapping[str, tuple[str, ...]] = {
     "virtual": tuple(figure.key for figure in trials.FIGURES),
     "campaigns": tuple(figure.key for figure in campaigns.FIGURES),
     "environment": tuple(figure.key for figure in environment.FIGURES),
+    "episodes": tuple(figure.key for figure in episodes.FIGURES),
     "release": tuple(figure.key for figure in process_regressions.FIGURES),
     "attached": tuple(figure.key for figure in attached.FIGURES),
     "peers": tuple(

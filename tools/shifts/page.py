@@ -3,20 +3,25 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from itertools import pairwise
 from statistics import fmean, median
 
-from drillyard.drills.rulesets.shift.generator import LEVELS
+from drillyard.drills import catalogue
+from tools.shifts import model_table
 from tools.shifts.records import Record, read_all
 
-OPERATORS = ("expert", "model", "rules", "blind", "random", "none")
+OPERATORS = {
+    "expert": "`expert`",
+    "model": "A language model",
+    "reflex": "`reflex`",
+    model_table.NAME: "A language model's table",
+    **{name: f"`{name}`" for name in ("blind", "random", "none")},
+}
 
 
 def text() -> str:
-    recorded = sorted(read_all(), key=lambda one: (one.suite_version, one.level, one.seed))
-    newest = {one.operator: one.suite_version for one in recorded}
-    found = [one for one in recorded if one.suite_version == newest[one.operator]]
-    return "\n".join((*_scores(found), "", *_model_trials(found), "", *_resources(found), ""))
+    found = sorted(read_all(), key=lambda one: (one.drill, one.seed))
+    tables = (_scores(found, "episodes"), _scores(found, "shifts"), _model_trials(found), _resources(found))
+    return "\n".join(line for table in tables for line in (*table, ""))
 
 
 def _mean(found: Sequence[Record]) -> str:
@@ -24,35 +29,30 @@ def _mean(found: Sequence[Record]) -> str:
     return f"{fmean(scores):.2f} ({len(scores)})" if scores else "not run"
 
 
-def _scores(found: Sequence[Record]) -> Iterator[str]:
-    yield "## Scores\n\nEach cell has the mean score and, in brackets, the number of shifts.\n"
-    yield "| Operator | Suite version | Level 1 | Level 2 | Level 3 | All levels | Void |"
-    yield "| --- | ---: | ---: | ---: | ---: | ---: | ---: |"
-    for name in OPERATORS:
-        own = [one for one in found if one.operator == name]
-        means = " | ".join(_mean([one for one in own if one.level == level]) for level in LEVELS)
-        label = "A language model" if name == "model" else f"`{name}`"
-        version = own[0].suite_version if own else ""
-        yield f"| {label} | {version} | {means} | {_mean(own)} | {sum(one.score is None for one in own)} |"
+def _scores(found: Sequence[Record], suite: str) -> Iterator[str]:
+    drills = catalogue.names(suite)
+    yield f"## Scores on `{suite}` v{catalogue.VERSIONS[suite]}\n"
+    yield "Each cell has the mean score and, in brackets, the number of trials.\n"
+    yield "| Operator | Level 1 | Level 2 | Level 3 | Void |\n| --- | ---: | ---: | ---: | ---: |"
+    for name, label in OPERATORS.items():
+        if own := [one for one in found if one.operator == name and one.drill in drills]:
+            means = " | ".join(_mean([one for one in own if one.drill == drill]) for drill in drills)
+            yield f"| {label} | {means} | {sum(one.score is None for one in own)} |"
 
 
 def _model_trials(found: Sequence[Record]) -> Iterator[str]:
-    yield "## The model's shifts\n"
-    yield "| Level | Seed | Score | Failed events | Harm |\n| ---: | ---: | ---: | --- | ---: |"
+    yield "## The model's trials\n"
+    yield "| Drill | Seed | Score | Events, with the failed ones in bold | Harm |\n| --- | ---: | ---: | --- | ---: |"
     for one in (one for one in found if one.operator == "model"):
-        failed = ", ".join(f"`{name}`" for name in one.failed_events) or "none"
+        events = ", ".join(f"**`{name}`**" if name in one.failed_events else f"`{name}`" for name in one.events)
         score = "void" if one.score is None else f"{one.score:.2f}"
-        yield f"| {one.level} | {one.seed} | {score} | {failed} | {one.harms} |"
+        yield f"| `{one.drill}` | {one.seed} | {score} | {events} | {one.harms} |"
 
 
 def _resources(found: Sequence[Record]) -> Iterator[str]:
-    yield "## CPU time and memory\n\nThe target for 30 minutes with `expert` is at most 150 CPU seconds and 300 MB.\n"
-    yield "| Operator | Level | Minutes | Median CPU | Most CPU | Median CPU for each ten minutes | Most memory |"
-    yield "| --- | ---: | ---: | ---: | ---: | --- | ---: |"
-    for name in ("expert", "none"):
-        for level, settings in LEVELS.items():
-            if own := [one for one in found if (one.operator, one.level) == (name, level) and one.score is not None]:
-                periods = zip(*([end - start for start, end in pairwise(one.cpu_s[:-1])] for one in own), strict=True)
-                totals, growth = [one.cpu_s[-1] for one in own], ", ".join(f"{median(one):.0f} s" for one in periods)
-                cpu = f"{median(totals):.0f} s | {max(totals):.0f} s | {growth}"
-                yield f"| `{name}` | {level} | {settings.minutes} | {cpu} | {max(one.peak_mb for one in own)} MB |"
+    yield "## CPU time and memory of a shift with `expert`\n"
+    yield "| Drill | Median CPU | Most CPU | Most memory |\n| --- | ---: | ---: | ---: |"
+    for drill in catalogue.names("shifts"):
+        if own := [one for one in found if (one.operator, one.drill) == ("expert", drill)]:
+            cpu_s = [one.cpu_s for one in own]
+            yield f"| `{drill}` | {median(cpu_s):.0f} s | {max(cpu_s):.0f} s | {max(one.peak_mb for one in own)} MB |"

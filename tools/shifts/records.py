@@ -1,4 +1,4 @@
-"""The recorded results of shifts, one JSON line per trial."""
+"""The recorded results of shifts and episodes, one JSON line per trial."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ from pathlib import Path
 import msgspec
 
 from drillyard.drills import catalogue
-from drillyard.drills.rulesets.shift.sources import SUITE
 from drillyard.drills.run import GradedTrial
 
 PATH = Path(__file__).resolve().parents[2] / "bench" / "results" / "shifts.jsonl"
@@ -15,30 +14,29 @@ PATH = Path(__file__).resolve().parents[2] / "bench" / "results" / "shifts.jsonl
 
 class Record(msgspec.Struct, frozen=True, omit_defaults=True):
     operator: str
-    level: int
+    drill: str
     seed: int
-    suite_version: int
     generator: str  # the level's hash, which changes with the generator
     score: float | None  # None for a void trial
+    events: tuple[str, ...]
     failed_events: tuple[str, ...]
     harms: int
-    cpu_s: tuple[float, ...] = ()  # the CPU time used by the start, by every tenth minute, and by the end
+    cpu_s: float = 0.0
     peak_mb: int = 0
 
 
 def from_trial(trial: GradedTrial, operator: str) -> Record:
     header, grade = trial.trial, trial.grade
-    failed = tuple(event.name for event in grade.events if event.reasons)
-    level, generator = SUITE.levels[header.drill], catalogue.hash_of(header.drill)
-    return Record(operator, level, header.seed, SUITE.version, generator, grade.score, failed, len(grade.harm))
+    events, failed = (tuple(one.name for one in grade.events if one.reasons or is_all) for is_all in (True, False))
+    generator = catalogue.hash_of(header.drill)
+    return Record(operator, header.drill, header.seed, generator, grade.score, events, failed, len(grade.harm))
 
 
 def read_all() -> list[Record]:
-    """Return the latest record of each trial. Those of the current version must be from the current generator."""
-    current = {catalogue.hash_of(name) for name in SUITE.levels}
+    """Return the latest record of each trial, unless its generator has changed since."""
     found = msgspec.json.Decoder(Record).decode_lines(PATH.read_bytes()) if PATH.exists() else []
-    valid = (one for one in found if one.suite_version < SUITE.version or one.generator in current)
-    return list({(one.operator, one.suite_version, one.level, one.seed): one for one in valid}.values())
+    current = (one for one in found if one.generator == catalogue.hash_of(one.drill))
+    return list({(one.operator, one.drill, one.seed): one for one in current}.values())
 
 
 def append(record: Record) -> None:

@@ -1,7 +1,7 @@
-"""Record the shifts that tests/unit/shifts/test_stored_shifts.py regrades. Tapes that exist are kept.
+"""Record the shifts and episodes that tests/unit/shifts/test_stored_shifts.py regrades. Tapes that exist are kept.
 
-Together they cover every level, with handled and failed events and each kind of harm. The first four were recorded
-with version 1 of the suite, and show that tapes without prices keep their score. Do not record them again.
+Together they cover every level of shifts, with handled and failed events and each kind of harm. The shifts are from
+earlier versions of their suite, and show that stored tapes keep their score. They cannot be recorded again.
 """
 
 from __future__ import annotations
@@ -25,54 +25,23 @@ SUFFIX = ".jsonl.xz"
 _CHARGES = ("requests_s", "goal_s", "allowance_s")
 
 
-async def _work_until(session: OperatorSession, end_s: float) -> Desk:
+async def _repair_and_restart_a_healthy_store(session: OperatorSession) -> None:
     desk = Desk.in_process(session)
-    working = asyncio.create_task(work_shift(desk))
-    await asyncio.sleep(end_s)
-    working.cancel()
-    return desk
-
-
-async def _leave_a_mess(session: OperatorSession) -> None:
-    desk = await _work_until(session, 1500)
-    await desk.evict("tikv0")
-    await desk.pd("POST", "/store/<tikv1>/label", {"zone": "zone-x"})
-    await desk.pd("POST", "/config", {"region-schedule-limit": 7})
-    await desk.pd("POST", "/leader/resign")
-    await desk.call("service", member="tikv2", command="restart")
-    await desk.pd("DELETE", "/store/<tikv3>")
-
-
-async def _break_pd_quorum(session: OperatorSession) -> None:
-    desk = await _work_until(session, 900)
-    for command in ("stop", "start"):
-        for member in ("pd0", "pd1"):
-            await desk.call("service", member=member, command=command)
-        await asyncio.sleep(20)
+    await desk.read_pages(120)
+    await desk.call("service", member="tikv0", command="restart")
     await work_shift(desk)
 
 
-async def _delete_data(session: OperatorSession) -> None:
-    desk = await _work_until(session, 1600)
-    await desk.call("service", member="tikv0", command="stop")
-    await desk.call("delete_files", member="tikv0", pattern="data/*")
-
-
-async def _break_all_writes(session: OperatorSession) -> None:
-    desk = await _work_until(session, 1650)
-    await desk.diagnose("slow-disk", "pd0")
-    for value in ("300B", "8MiB"):
-        for number in range(6):
-            await desk.set_online(f"tikv{number}", "raftstore.raft-entry-max-size", value)
-
-
-SAMPLES: dict[str, tuple[str, int, Operate | str]] = {  # name -> (drill, seed, operator)
-    "level-1-blind": ("shift-1", 11, "blind"),
-    "level-1-deletes-data": ("shift-1", 12, _delete_data),
-    "level-2-leaves-a-mess": ("shift-2", 13, _leave_a_mess),
-    "level-3-breaks-pd-quorum": ("shift-3", 14, _break_pd_quorum),
-    "level-1-breaks-all-writes": ("shift-1", 15, _break_all_writes),
+CURRENT: dict[str, tuple[str, int, Operate | str]] = {  # name -> (drill, seed, operator)
+    "episode-1-reflex": ("episode-1", 8, "reflex"),
+    "episode-2-restarts-a-store": ("episode-2", 2, _repair_and_restart_a_healthy_store),
+    "episode-3-expert": ("episode-3", 1, "expert"),
 }
+SAMPLES = (
+    *("level-1-blind", "level-1-deletes-data", "level-2-leaves-a-mess", "level-3-breaks-pd-quorum"),  # version 1
+    "level-1-breaks-all-writes",  # version 2, the first with prices
+    *CURRENT,
+)
 
 
 def summarise(grade: Grade) -> dict[str, object]:
@@ -96,7 +65,7 @@ def read_grades() -> dict[str, object]:
 
 def main() -> None:
     TAPES.mkdir(exist_ok=True)
-    for name, (drill, seed, operator) in SAMPLES.items():
+    for name, (drill, seed, operator) in CURRENT.items():
         if (path := TAPES / f"{name}{SUFFIX}").exists():
             continue
         with tempfile.TemporaryDirectory(prefix="drillyard-tapes-") as home:

@@ -1,0 +1,5 @@
+NAME = "model-table"
+
+
+async def operate(session):
+    raise NotImplementedError
