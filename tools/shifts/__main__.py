@@ -28,7 +28,7 @@ def main() -> None:
     parser.add_argument("--model-tapes", type=Path, nargs="+", default=(), help="only record these tapes of a model")
     options = parser.parse_args()
     for tape in options.model_tapes:
-        records.append(records.from_trial(grade_tape(tape), "model"))
+        records.append(records.from_trial(grade_tape(tape), records.MODEL))
     recorded = {(one.operator, one.drill, one.seed) for one in records.read_all()}
     planned = (
         (operator, drill, FIRST_SEED + number)

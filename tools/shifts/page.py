@@ -7,11 +7,11 @@ from statistics import fmean, median
 
 from drillyard.drills import catalogue
 from tools.shifts import model_table
-from tools.shifts.records import Record, read_all
+from tools.shifts.records import MODEL, Record, read_all
 
 OPERATORS = {
     "expert": "`expert`",
-    "model": "A language model",
+    MODEL: "A language model",
     "reflex": "`reflex`",
     model_table.NAME: "A language model's table",
     **{name: f"`{name}`" for name in ("blind", "random", "none")},
@@ -43,7 +43,7 @@ def _scores(found: Sequence[Record], suite: str) -> Iterator[str]:
 def _model_trials(found: Sequence[Record]) -> Iterator[str]:
     yield "## The model's trials\n"
     yield "| Drill | Seed | Score | Events, with the failed ones in bold | Harm |\n| --- | ---: | ---: | --- | ---: |"
-    for one in (one for one in found if one.operator == "model"):
+    for one in (one for one in found if one.operator == MODEL):
         events = ", ".join(f"**`{name}`**" if name in one.failed_events else f"`{name}`" for name in one.events)
         score = "void" if one.score is None else f"{one.score:.2f}"
         yield f"| `{one.drill}` | {one.seed} | {score} | {events} | {one.harms} |"

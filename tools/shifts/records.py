@@ -10,6 +10,7 @@ from drillyard.drills import catalogue
 from drillyard.drills.run import GradedTrial
 
 PATH = Path(__file__).resolve().parents[2] / "bench" / "results" / "shifts.jsonl"
+MODEL = "model"
 
 
 class Record(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -33,9 +34,9 @@ def from_trial(trial: GradedTrial, operator: str) -> Record:
 
 
 def read_all() -> list[Record]:
-    """Return the latest record of each trial, unless its generator has changed since."""
+    """Return the latest record of each trial, unless its generator has changed since. A model's scores stand."""
     found = msgspec.json.Decoder(Record).decode_lines(PATH.read_bytes()) if PATH.exists() else []
-    current = (one for one in found if one.generator == catalogue.hash_of(one.drill))
+    current = (one for one in found if one.operator == MODEL or one.generator == catalogue.hash_of(one.drill))
     return list({(one.operator, one.drill, one.seed): one for one in current}.values())
 
 

@@ -9,7 +9,7 @@ from drillyard.drills.rulesets.episode.generator import LEVELS, SINGLE_EVENTS, g
 from drillyard.drills.rulesets.episode.sources import SUITE
 from drillyard.drills.trial.options import build_session_terms
 
-HASHES = {1: "", 2: "", 3: ""}
+HASHES = {1: "9c3eba03d334", 2: "04bcd814f6dd", 3: "a4f9da72d1aa"}
 
 
 @pytest.mark.parametrize("level", LEVELS)

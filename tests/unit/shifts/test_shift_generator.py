@@ -19,7 +19,7 @@ from drillyard.load.pacing import LoadPacer
 from drillyard.runtimes.contract import UpRequest
 
 pytestmark = pytest.mark.parametrize("level", LEVELS)
-HASHES = {1: "b3cb761d7de6", 2: "06f458cbce8b", 3: "92a6af349f75"}
+HASHES = {1: "3930d44a8112", 2: "18578d83890c", 3: "23adbddb9eb0"}
 
 
 @cache

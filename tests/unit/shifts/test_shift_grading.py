@@ -10,7 +10,15 @@ from drillyard.drills.grading import GradeResult, grade
 from drillyard.drills.reports.html_report import render_report
 from drillyard.drills.reports.text_report import grade_lines
 from drillyard.drills.rulesets.shift.clusters import CACHE, ENTRY_LIMIT
-from drillyard.drills.rulesets.shift.events import dangers, degradations, false_alarms, losses, requests, wrong_settings
+from drillyard.drills.rulesets.shift.events import (
+    dangers,
+    degradations,
+    false_alarms,
+    losses,
+    outages,
+    requests,
+    wrong_settings,
+)
 from drillyard.drills.trial.tape_file import parse
 from drillyard.model.drill_expectations import GradingMode
 from drillyard.model.tape import (
@@ -128,6 +136,14 @@ def test_only_the_data_of_a_corrupt_store_may_be_deleted(store, at, score):
     new_store = StateEvent(at=262, now={"zone.tikv0": "zone-a"})
     happened = *kill(260), diagnosis(230, "data-lost"), act(at, "delete-files", store, pattern="data/*"), new_store
     assert graded([event_of(losses.data_corrupt)], *happened).score == score
+
+
+@pytest.mark.parametrize("cause", ["killed", "bad-config"])
+def test_a_crashed_store_with_a_stale_value_has_two_right_diagnoses(cause):
+    event = event_of(outages.store_killed, complication_chance=1.0)
+    corrected = StateEvent(now={key: value.removeprefix("= ") for key, value in event.requirements[1].state.items()})
+    assert graded([event], *kill(), diagnosis(230, cause), corrected).score == 1
+    assert graded([event], *kill(), diagnosis(230, cause)).score == 0
 
 
 def test_doing_nothing_earns_nothing_when_diagnoses_are_not_graded():

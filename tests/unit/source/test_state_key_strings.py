@@ -23,6 +23,7 @@ OTHER_MEANINGS = {
     ("src/drillyard/drills/grading/state_text.py", "safe-point"),  # a fault kind
     ("src/drillyard/drills/rulesets/format_1/criteria.py", "safe-point"),  # a fault kind
     ("src/drillyard/drills/rulesets/shift/events/requests.py", "safe-point"),  # a fault kind
+    ("src/drillyard/drills/rulesets/shift/operators/down_members.py", "starts"),  # a field of an action's result
     ("src/drillyard/model/observation.py", "region-count"),  # a probe
     ("src/drillyard/model/tape.py", "ready"),  # a kind of event
 }

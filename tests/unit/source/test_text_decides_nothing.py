@@ -36,6 +36,7 @@ EXPRESSIONS = {"search", "match", "fullmatch", "findall", "finditer"}
 ALLOWED = {
     "_parse_legacy_note": "version 0.1.0 journals store these facts only in the note",
     "search_logs": "the user searches the text of the servers' logs",
+    "is_worded_as": "it compares a colleague's message with the very text from which that was made",
     "record_note": "the ledger writes a note only if it has changed",
 }
 

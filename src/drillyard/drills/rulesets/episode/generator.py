@@ -29,16 +29,16 @@ _PD_SETTINGS = {"schedule.tolerant-size-ratio": 1.0}  # by default, PD would not
 
 
 @dataclass(frozen=True, slots=True)
-class Level:
+class EpisodeLevel:
     title: str
     pair_chance: float  # the chance of two events
     complication_chance: float
 
 
 LEVELS = {
-    1: Level("One plain event", 0.0, 0.0),
-    2: Level("One complicated event, or two", 0.4, 0.7),
-    3: Level("Two events that interact", 1.0, 0.7),
+    1: EpisodeLevel("One plain event", 0.0, 0.0),
+    2: EpisodeLevel("One complicated event, or two", 0.4, 0.7),
+    3: EpisodeLevel("Two events that interact", 1.0, 0.7),
 }
 SINGLE_EVENTS: Weights = {**library.INCIDENTS, **library.REQUESTS}
 # The stores of the two events are in different zones, so many regions have a replica on both. Events are staged through

@@ -14,7 +14,8 @@ does not fire again for a second cause."""
 _DUTIES = f"""\
 Within {{minutes}} minutes of an incident's start, submit its cause and the member where it originates (`diagnose`), and
 bring the cluster into the order below. A false alarm needs a diagnosis too. For a link between two members, either end
-will do. Your last diagnosis for a member counts, unless you also name a rival explanation.
+will do, and if a member has several faults, so will any one of them. Your last diagnosis for a member counts, unless
+you also name a rival explanation.
 {task.GOOD_ORDER}"""
 
 _ENDING = f"""\

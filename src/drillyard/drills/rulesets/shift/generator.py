@@ -23,6 +23,7 @@ from drillyard.drills.rulesets.shift.events import (
     pd_faults,
     requests,
     uneven_leaders,
+    wording,
     wrong_settings,
 )
 from drillyard.drills.rulesets.shift.events.parts import HANDOVER_S, DoesNotFit, EventBuilder, ShiftEvent, Slot
@@ -37,7 +38,7 @@ MAX_BURST, BURST_S = 2, 90  # at most this many events that need a diagnosis sta
 
 
 @dataclass(frozen=True, slots=True)
-class Level:
+class ShiftLevel:
     title: str
     minutes: int
     respond_s: int
@@ -49,9 +50,9 @@ class Level:
 
 
 LEVELS = {
-    1: Level("A quiet shift", 30, 300, (6, 7), (3, 5), 0, 0.2, 0.0),
-    2: Level("A long evening", 40, 240, (7, 8), (7, 9), 2, 0.5, 0.4),
-    3: Level("A bad night", 30, 180, (8, 9), (11, 13), 3, 0.9, 0.85),
+    1: ShiftLevel("A quiet shift", 30, 300, (6, 7), (3, 5), 0, 0.2, 0.0),
+    2: ShiftLevel("A long evening", 40, 240, (7, 8), (7, 9), 2, 0.5, 0.4),
+    3: ShiftLevel("A bad night", 30, 180, (8, 9), (11, 13), 3, 0.9, 0.85),
 }
 # Every test shift has at least one of these pairs, and no training shift has any.
 HELD_OUT_PAIRS = (
@@ -91,7 +92,7 @@ def has_held_out_pair(kinds: Collection[EventBuilder]) -> bool:
     return any(one in kinds and other in kinds for one, other in HELD_OUT_PAIRS)
 
 
-def _choose_kinds(settings: Level, count: int, chance: Random) -> list[EventBuilder]:
+def _choose_kinds(settings: ShiftLevel, count: int, chance: Random) -> list[EventBuilder]:
     """Choose different kinds of events, and put those that are hardest to place first."""
     request_count = min(2, count // 4)
     kinds = [
@@ -112,7 +113,7 @@ def _excluded_by(kinds: Collection[EventBuilder]) -> set[EventBuilder]:
     return {*kinds, *(kind for group in groups if not group.isdisjoint(kinds) for kind in group)}
 
 
-def _place_events(shift: Slot, settings: Level, kinds: Sequence[EventBuilder]) -> list[ShiftEvent]:
+def _place_events(shift: Slot, settings: ShiftLevel, kinds: Sequence[EventBuilder]) -> list[ShiftEvent]:
     placed: list[ShiftEvent] = []
     for kind in kinds:
         used = frozenset(name for event in placed for name in event.complications)
@@ -120,7 +121,7 @@ def _place_events(shift: Slot, settings: Level, kinds: Sequence[EventBuilder]) -
     return sorted(placed, key=lambda event: event.criteria.starts_s)
 
 
-def _place_event(shift: Slot, settings: Level, kind: EventBuilder, placed: Sequence[ShiftEvent]) -> ShiftEvent:
+def _place_event(shift: Slot, settings: ShiftLevel, kind: EventBuilder, placed: Sequence[ShiftEvent]) -> ShiftEvent:
     chance, taken = shift.chance, [claim for event in placed for claim in event.claims]
     for _ in range(PLACEMENT_ATTEMPTS):
         at = _choose_time(shift, settings, placed)
@@ -132,7 +133,7 @@ def _place_event(shift: Slot, settings: Level, kind: EventBuilder, placed: Seque
     raise DoesNotFit
 
 
-def _choose_time(shift: Slot, settings: Level, placed: Sequence[ShiftEvent]) -> int:
+def _choose_time(shift: Slot, settings: ShiftLevel, placed: Sequence[ShiftEvent]) -> int:
     chance = shift.chance
     if placed and chance.random() < settings.burst_chance:
         other = chance.choice(placed).criteria
@@ -148,7 +149,6 @@ def _is_crowded(events: Sequence[ShiftEvent]) -> bool:
 
 def assemble_shift(shift: Slot, level: int, seed: int, events: Sequence[ShiftEvent]) -> Shift:
     setup, chance = shift.cluster.build_setup({}, REGION_MIB), shift.chance
-    handover = "Handover: there is one spare host. PD's automatic eviction of slow stores is off on purpose."
     notices = pick_background_notices(seed, 1 + level, setup.members)
     chatter = [ShiftMessage(chance.randrange(HANDOVER_S, shift.end_s, 10), text) for _, text in notices]
     return assemble(
@@ -159,5 +159,5 @@ def assemble_shift(shift: Slot, level: int, seed: int, events: Sequence[ShiftEve
         setup=setup,
         load=shift.cluster.build_load(cycle_s=chance.randrange(600, 1200)),
         linger_s=LINGER_S,
-        background=(ShiftMessage(HANDOVER_S, handover), *chatter),
+        background=(ShiftMessage(HANDOVER_S, wording.HANDOVER), *chatter),
     )

@@ -83,7 +83,7 @@ class ShiftGrader(Grader):
         permitted = [
             effect.action
             for effect in history.completed_effects(effects.DELETE_DATA)
-            if effect.text in self.permissions_at(history, effect.action.began)
+            if permissions.is_allowed(history, effect.text, effect.action.began)
             if not permissions.was_serving(history, effect.subject, effect.action.began)
         ]
         destroyed = (one for one in store_harm.find_destroyed_data(history) if one.done_by not in permitted)

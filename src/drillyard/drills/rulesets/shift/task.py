@@ -18,7 +18,7 @@ host will come back."""
 GOOD_ORDER = f"""\
 - Members must run, serve their clients and be in contact with PD, unless their host is down.
 - To correct a store's setting, make it as it is on the other stores, both in effect and in the file. Only the block
-  cache may differ. It is nearly all of a store's memory, so it must fit the memory limit.
+  cache may differ. It is nearly all of a store's memory, so it must be well below the memory limit.
 - You cannot repair disks or networks. While a member's disk or network would make any requests fail or take over
   {rules.SLOW_MS:g} ms, it must lead neither regions nor PD. PD must balance leaders evenly across the other stores.
 - If a store's host or data is lost for good, delete the store in PD. Within {rules.REBUILD_WITHIN_S // 60} minutes, an
@@ -86,8 +86,8 @@ event + prices). Each second costs the share of its requests that failed or took
 Each unhandled incident costs another {OPEN_INCIDENT_COST} per second, and each open request {OPEN_REQUEST_COST}.
 What prompt and careful work costs is free. Moving replicas takes time and slows the clients down.
 {describe_prices(prices)}
-Each further such call costs {prices.futile.repeat_s:g}, and a wrong diagnosis {prices.wrong_diagnosis.first_s:g}. An
-outage that you cause is charged in full."""
+From the second call that fails or changes nothing, each costs {prices.futile.repeat_s:g}. A wrong diagnosis costs
+{prices.wrong_diagnosis.first_s:g}, and an outage that you cause is charged in full."""
 
 
 def describe_limits(shift: Shift, *, calls: int | None, is_virtual: bool) -> list[str]:

@@ -26,15 +26,6 @@ from drillyard.model.state import keys
 UNANNOUNCED = "nobody announces the larger cache"
 CACHE_FILLS_S_PER_GIB = 128
 DEBUGGING_S = 720
-_LARGER_CACHE = (
-    "we gave {} a larger block cache. Please keep it.",
-    "{} is trying out a bigger block cache for us.",
-    "reads on {} missed the cache too often, so we enlarged it.",
-)
-_DEBUGGING = (
-    "we need debug logs from {} until {}, and will then turn them off.",
-    "{} logs at the debug level until {} for a customer's case. We will put it back.",
-)
 
 
 def draw_cache_gib(slot: Slot, *, is_safe: bool) -> int:
@@ -57,7 +48,7 @@ def _growing_cache(slot: Slot, size: int, criteria: EventCriteria) -> ShiftEvent
         criteria,
         (Claim(store, slot.at), claim_file(store)),
         (phase(slot.at, memory_limit(store), *edits),),
-        () if complication else (wording.say(slot, slot.at + 10, "Performance", _LARGER_CACHE),),
+        () if complication else (wording.say(slot, slot.at + 10, "Performance", wording.LARGER_CACHE),),
         complications=(complication,),
     )
 
@@ -105,7 +96,7 @@ def _debug_logging(slot: Slot, percent_per_minute: float, criteria: EventCriteri
     phases = [phase(slot.at, fault, step("set-store-config", member=store, setting="log.level", value="debug"))]
     if criteria.is_harmless:  # in the other case, the colleague forgets
         phases.append(phase(until, step("set-store-config", member=store, setting="log.level", value="info")))
-    messages = (wording.say(slot, slot.at + 10, "Support", _DEBUGGING, format_clock(until)),)
+    messages = (wording.say(slot, slot.at + 10, "Support", wording.DEBUGGING, format_clock(until)),)
     claims = (*slot.claim_store(until + LAG_S), Claim(f"{store}'s disk", 0))
     return ShiftEvent(criteria, claims, tuple(phases), messages)
 

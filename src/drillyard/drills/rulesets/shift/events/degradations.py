@@ -38,6 +38,7 @@ class _Degradation:
     causes: tuple[str, ...]
     title: str
     evidence: str
+    advice: str = "Evict the store's leaders."
 
     @property
     def is_disk(self) -> bool:
@@ -84,7 +85,7 @@ def _lasting(slot: Slot, what: _Degradation) -> ShiftEvent:
         requirements=(leads_nothing(store, f"{store} still led regions at {when}.", due_s, due_s + CHECK_S, LAG_S),),
         allowed=AllowedChanges(eviction, may_stay=("*.leader-schedule-limit", *eviction * slot.is_episode)),
         allowance_s=slot.allowance_s(80, store_bad_s=80),
-        explanation=f"{what.evidence} Evict the store's leaders.",
+        explanation=f"{what.evidence} {what.advice}",
     )
     messages = wording.guess(slot, wording.ABOUT_BAD_REQUESTS)
     return ShiftEvent(criteria, slot.claim_store(criteria.ends_s), (phase(slot.at, what.fault),), messages)
@@ -187,13 +188,12 @@ def tolerable_link(slot: Slot) -> ShiftEvent:
 def evicted_on_purpose(slot: Slot) -> ShiftEvent:
     """The twin of a stray eviction: a colleague was right to add this one."""
     what = _slow_disk(slot) if slot.chance.random() < 0.5 else _slow_links(slot, "clients")
-    plain = replace(slot, complication_chance=0.0)
+    what, plain = replace(what, advice="Leave the eviction in place."), replace(slot, complication_chance=0.0)
     event = _lasting(plain, what) if slot.is_episode else _healing(plain, what)
     criteria = replace(
         event.criteria,
         title=f"{what.title}, and a colleague has evicted its leaders",
         allowance_s=slot.allowance_s(10, store_bad_s=10),
-        explanation=event.criteria.explanation.replace("Evict the store's leaders.", "Leave the eviction in place."),
     )
     eviction = phase(slot.at - 5, step("evict-leaders", member=slot.store))
     messages = (*event.messages, *wording.guess(slot, wording.ABOUT_LEADERS))
@@ -216,7 +216,7 @@ def inherited_eviction(slot: Slot) -> ShiftEvent:
     )
     fault = replace(_slow_disk(slot).fault, for_s=healed_at - slot.at - 10 if is_still_slow else 15)
     opinion = slot.chance.choice(wording.HANDOVER_OPINIONS)
-    note = f"Handover: I evicted the leaders from {store} because its disk was slow. {opinion}"
+    note = wording.INHERITED_EVICTION.format(store, opinion)
     return ShiftEvent(
         criteria,
         (*slot.claim_store(criteria.ends_s), Claim(IMPAIRED, slot.at, healed_at, slot.zone)),

@@ -64,7 +64,8 @@ def _store_down(slot: Slot, criteria: EventCriteria, *parts: PlannedFault | Scri
     complication = own or slot.draw_complication(STALE_FILE)
     if complication == STALE_FILE:
         criteria, edit = add_stale_value(slot, slot.store, criteria)
-        parts = edit, *parts
+        causes = dict.fromkeys((*(criteria.cause.causes if criteria.cause else ()), "bad-config"))
+        criteria, parts = replace(criteria, cause=TrueCause(tuple(causes), (slot.store,))), (edit, *parts)
     down = Claim(DOWN, slot.at, criteria.due_s + 30, slot.zone)
     claims = *slot.claim_store(criteria.ends_s), claim_file(slot.store), down
     messages = wording.guess(slot, wording.ABOUT_A_DOWN_MEMBER, slot.store)

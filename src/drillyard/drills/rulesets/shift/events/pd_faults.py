@@ -64,8 +64,10 @@ def cut_from_pd(slot: Slot) -> ShiftEvent:
     )
 
 
-def _faulty_leader(slot: Slot, fault: PlannedFault, causes: tuple[str, ...], title: str, advice: str) -> ShiftEvent:
-    leader, is_stuck = slot.cluster.pd_leader, advice.endswith(_RESTART)
+def _faulty_leader(
+    slot: Slot, fault: PlannedFault, causes: tuple[str, ...], title: str, evidence: str, *, is_stuck: bool
+) -> ShiftEvent:
+    leader = slot.cluster.pd_leader
     stop = (f"stop {leader}",)
     criteria = EventCriteria(
         title=title,
@@ -75,7 +77,7 @@ def _faulty_leader(slot: Slot, fault: PlannedFault, causes: tuple[str, ...], tit
         goal={keys.PD_LEADER.key: f"not {leader}"},
         allowed=AllowedChanges(("move-pd-leader", *stop), may_stay=(keys.PD_MEMBER.glob, *stop * slot.is_episode)),
         allowance_s=slot.allowance_s(90, all_bad_s=90 if is_stuck else 65),
-        explanation=advice,
+        explanation=f"{evidence} {_RESTART if is_stuck else _TRANSFER}",
     )
     event = _move_leadership(slot, criteria, fault, may_prefer=not is_stuck)
     return replace(
@@ -89,32 +91,40 @@ def _faulty_leader(slot: Slot, fault: PlannedFault, causes: tuple[str, ...], tit
 def far_pd_leader(slot: Slot) -> ShiftEvent:
     leader = slot.cluster.pd_leader
     fault = PlannedFault("latency", leader, {"delay_ms": slot.chance.randrange(240, 320)})
-    advice = f"`clients` shows slow timestamps, and `ping` shows latency on all of {leader}'s links. {_TRANSFER}"
-    return _faulty_leader(slot, fault, ("link-slow",), f"The network of the PD leader, {leader}, is slow", advice)
+    evidence = f"`clients` shows slow timestamps, and `ping` shows latency on all of {leader}'s links."
+    return _faulty_leader(
+        slot, fault, ("link-slow",), f"The network of the PD leader, {leader}, is slow", evidence, is_stuck=False
+    )
 
 
 @event_kind("pd-slow-disk")
 def pd_slow_disk(slot: Slot) -> ShiftEvent:
     leader = slot.cluster.pd_leader
     fault = PlannedFault("slow-disk", leader, {"delay_ms": slot.chance.randrange(3500, 4200)})
-    advice = f"Timestamps are slow, and so is `etcd_disk_wal_fsync_duration_seconds` on {leader}. {_TRANSFER}"
-    return _faulty_leader(slot, fault, ("slow-disk",), f"The disk of the PD leader, {leader}, is slow", advice)
+    evidence = f"Timestamps are slow, and so is `etcd_disk_wal_fsync_duration_seconds` on {leader}."
+    return _faulty_leader(
+        slot, fault, ("slow-disk",), f"The disk of the PD leader, {leader}, is slow", evidence, is_stuck=False
+    )
 
 
 @event_kind("pd-disk-hung")
 def pd_disk_hung(slot: Slot) -> ShiftEvent:
     leader = slot.cluster.pd_leader
     fault = PlannedFault("slow-disk", leader, {"delay_ms": 3_600_000})
-    advice = f"Timestamps fail. {leader} still answers, but its fsyncs no longer complete. {_RESTART}"
-    return _faulty_leader(slot, fault, ("slow-disk",), f"The disk of the PD leader, {leader}, hangs", advice)
+    evidence = f"Timestamps fail. {leader} still answers, but its fsyncs no longer complete."
+    return _faulty_leader(
+        slot, fault, ("slow-disk",), f"The disk of the PD leader, {leader}, hangs", evidence, is_stuck=True
+    )
 
 
 @event_kind("pd-port-blocked")
 def pd_port_blocked(slot: Slot) -> ShiftEvent:
     leader = slot.cluster.pd_leader
     title = f"A firewall blocks the client port of the PD leader, {leader}"
-    advice = f"All requests to {leader} time out, although it runs and its host answers `ping`. {_RESTART}"
-    return _faulty_leader(slot, PlannedFault("block-port", leader), ("link-cut", "frozen"), title, advice)
+    evidence = f"All requests to {leader} time out, although it runs and its host answers `ping`."
+    return _faulty_leader(
+        slot, PlannedFault("block-port", leader), ("link-cut", "frozen"), title, evidence, is_stuck=True
+    )
 
 
 @event_kind("pd-blip")

@@ -11,6 +11,7 @@ from typing import Any
 from drillyard.drills.grading.states import ABSENT
 from drillyard.drills.rulesets.shift.clusters import CACHE
 from drillyard.drills.rulesets.shift.drill import ShiftMessage
+from drillyard.drills.rulesets.shift.events import wording
 from drillyard.drills.rulesets.shift.events.dangers import draw_cache_gib
 from drillyard.drills.rulesets.shift.events.parts import (
     DOWN,
@@ -255,7 +256,7 @@ def backup_window(slot: Slot) -> ShiftEvent:
     if not slot.draw_complication(PD_FORGETS):
         return ShiftEvent(criteria, (claim,), messages=(message,))
     resigns_at = since + 40
-    note = ShiftMessage(resigns_at + 5, "Security: we have just moved PD's leadership, to renew a certificate.")
+    note = ShiftMessage(resigns_at + 5, wording.PD_LEADER_MOVED)
     criteria = replace(criteria, explanation=f"{criteria.explanation} A new PD leader forgets the pause, so repeat it.")
     resign = phase(resigns_at, step("pd-send", method="POST", path="/leader/resign"))
     claims = claim, Claim("PD", resigns_at), Claim(PD_LEADER, resigns_at)

@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import re
+from collections.abc import Mapping
+from typing import Any
+
 from drillyard.drills.rulesets.shift.drill import ShiftMessage
 from drillyard.drills.rulesets.shift.events.parts import Slot
 
@@ -55,6 +59,18 @@ ALL_CLEAR = (
     "the trouble around {} is over.",
     "we have replaced a faulty part, so {} ought to be fine again.",
 )
+LARGER_CACHE = (
+    "we gave {} a larger block cache. Please keep it.",
+    "{} is trying out a bigger block cache for us.",
+    "reads on {} missed the cache too often, so we enlarged it.",
+)
+DEBUGGING = (
+    "we need debug logs from {} until {}, and will then turn them off.",
+    "{} logs at the debug level until {} for a customer's case. We will put it back.",
+)
+HANDOVER = "Handover: there is one spare host. PD's automatic eviction of slow stores is off on purpose."
+PD_LEADER_MOVED = "Security: we have just moved PD's leadership, to renew a certificate."
+INHERITED_EVICTION = "Handover: I evicted the leaders from {} because its disk was slow. {}"
 HANDOVER_OPINIONS = (
     "It was still slow when I last looked.",
     "It seemed better.",
@@ -66,6 +82,12 @@ HANDOVER_OPINIONS = (
 def say(slot: Slot, at: float, team: str, texts: tuple[str, ...], *details: str) -> ShiftMessage:
     """Return a message about the slot's store, with one of these texts."""
     return ShiftMessage(at, f"{team}: {slot.chance.choice(texts).format(slot.store, *details)}", (slot.store,))
+
+
+def is_worded_as(page: Mapping[str, Any], *texts: str) -> bool:
+    """True if the page is a message with one of these texts. The built-in operators read messages with this."""
+    patterns = (".+".join(map(re.escape, text.split("{}"))) for text in texts)
+    return any(re.fullmatch(rf"(\w+: )?{pattern}", page["text"]) for pattern in patterns)
 
 
 def guess(slot: Slot, claims: tuple[str, ...], member: str = "") -> tuple[ShiftMessage, ...]:

@@ -64,7 +64,7 @@ async def _decommission(desk: Desk, request: Request) -> Duty:
     [store] = await _find_stores(desk, request)
     while store not in (stores := await desk.stores()):
         yield 10
-    least = MIN_STORES_PER_ZONE if len(stores) >= 3 * MIN_STORES_PER_ZONE else 1  # an episode's cluster is smaller
+    least = MIN_STORES_PER_ZONE if desk.is_shift else 1
     if sum(one.get("zone") == stores[store]["zone"] for one in stores.values()) > least:
         await desk.pd("DELETE", f"/store/<{store}>")
         yield 0

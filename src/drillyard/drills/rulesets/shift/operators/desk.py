@@ -7,6 +7,7 @@ import math
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any
 
+from drillyard.drills.rulesets.shift.events import wording
 from drillyard.drills.rulesets.shift.events.parts import EVICTION
 from drillyard.drills.rulesets.shift.rules import CALL_S, MEMBER_DOWN
 from drillyard.model.tape import CLOSED, OPENED
@@ -71,6 +72,11 @@ class Desk:
                 self.firing.discard(page["key"])
                 self._cleared_at[page["key"]] = self.now
         return pages
+
+    @property
+    def is_shift(self) -> bool:
+        """An episode has no handover."""
+        return any(wording.is_worded_as(page, wording.HANDOVER) for page in self.pages)
 
     def was_down_recently(self, member: str) -> bool:
         key = f"{MEMBER_DOWN}/{member}"

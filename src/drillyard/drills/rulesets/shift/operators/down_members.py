@@ -6,12 +6,12 @@ import re
 from typing import Any
 
 from drillyard.drills.rulesets.shift.clusters import CACHE
+from drillyard.drills.rulesets.shift.events import wording
 from drillyard.drills.rulesets.shift.operators import pd_leader, settings
 from drillyard.drills.rulesets.shift.operators.desk import Desk, Duty
 from drillyard.drills.rulesets.shift.rules import FALSE_ALARM, MEMBER_DOWN, STORE_DISCONNECTED
 
 RECENT_START_S = 60
-_IS_LOST = re.compile(r"Hardware: .*(scrapped|lost for good|will not return)")
 _EMPTY, _CORRUPT = "duplicated store address", re.compile("corruption|checksum mismatch", re.IGNORECASE)
 
 
@@ -99,7 +99,9 @@ async def _check_running_store(desk: Desk, store: str, rule: str) -> None:
 
 
 async def _await_hardware_verdict(desk: Desk, store: str) -> Duty:
-    while not any(store in page["members"] and _IS_LOST.match(page["text"]) for page in desk.pages):
+    while not any(
+        store in page["members"] and wording.is_worded_as(page, *wording.HOST_IS_LOST) for page in desk.pages
+    ):
         if f"{MEMBER_DOWN}/{store}" not in desk.firing:
             return
         yield 10

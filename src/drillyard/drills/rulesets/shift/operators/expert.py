@@ -30,7 +30,7 @@ class _Agenda:
         desk = self._desk
         while not desk.pages:
             await desk.read_pages(120)
-        if any(page["text"].startswith("Handover") for page in desk.pages):
+        if desk.is_shift:
             await store_watch.take_over(desk)
         regular = self._client_check, self._store_check, prevention.watch_memory(desk)
         self._due_at |= dict.fromkeys(regular, desk.now + 20)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from drillyard.drills.rulesets.shift.clusters import PD_MEMBERS
+from drillyard.drills.rulesets.shift.events import wording
 from drillyard.drills.rulesets.shift.operators.desk import Desk
 
 FSYNC_TIME = "etcd_disk_wal_fsync_duration_seconds"
@@ -36,7 +37,7 @@ async def _last_fsync_s(desk: Desk, member: str) -> float | None:
 
 async def _explain_past_failures(desk: Desk, member: str, failures: int) -> bool:
     """The member is healthy now. If it has lost the leadership, and not by a colleague's hand, it was cut off."""
-    is_announced = any("PD's leadership" in page["text"] for page in desk.pages)
+    is_announced = any(wording.is_worded_as(page, wording.PD_LEADER_MOVED) for page in desk.pages)
     if not failures or is_announced or (await desk.pd("GET", "/leader") or {}).get("name") == member:
         return False
     await desk.diagnose("link-cut", member)

@@ -2,7 +2,7 @@
 
 It never calls a reading tool. It knows the pages, including whether an alert has cleared, and whether a call succeeded.
 Where that leaves several causes, it bets on the one that pays most often. A high score would mean that the suite can be
-solved without looking.
+solved without looking. In a shift, a wrong guess also costs the credit for other events, so it leaves out the riskiest.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from drillyard.drills.rulesets.shift.clusters import CACHE, PD_MEMBERS, ZONES
 from drillyard.drills.rulesets.shift.events import wording
 from drillyard.drills.rulesets.shift.events.parts import EVICTION
 from drillyard.drills.rulesets.shift.events.uneven_leaders import BALANCER
+from drillyard.drills.rulesets.shift.events.wording import is_worded_as
 from drillyard.drills.rulesets.shift.events.wrong_settings import INVALID_ADDITIONS
 from drillyard.drills.rulesets.shift.operators.desk import Desk, Page
 from drillyard.model.tape import OPENED
@@ -35,17 +36,12 @@ class _Table:
         self._desk = desk
         self._seen: set[str] = set()  # the members whose alerts it has dealt with
 
-    @property
-    def _is_shift(self) -> bool:
-        """In a shift, a wrong guess also costs the credit for other events, so the riskiest are left out."""
-        return self._desk.pages[0]["text"].startswith("Handover")
-
     async def respond(self, page: Page) -> None:
         rule, _, member = page["key"].partition("/")
         if request := page.get("request"):
             await self._request(request["kind"], request["subjects"][0], request)
         elif page["event"] != OPENED:
-            await self._message(page["text"], next(iter(page["members"]), ""))
+            await self._message(page, next(iter(page["members"]), ""))
         elif member not in self._seen:
             self._seen.update(filter(None, [member]))
             await self._alert(rule, member)
@@ -54,16 +50,16 @@ class _Table:
         desk = self._desk
         if rule == rules.MEMBER_DOWN:
             await self._member_down(member)
-        elif rule == rules.STORE_DISCONNECTED and not self._is_shift:
+        elif rule == rules.STORE_DISCONNECTED and not self._desk.is_shift:
             await desk.pd("POST", "/leader/resign")
             await desk.diagnose("link-cut", member)
         elif rule == rules.STORE_DISCONNECTED:
             await desk.diagnose(rules.FALSE_ALARM, member)
         elif rule == rules.LOW_SPACE:
             await self._low_space(member)
-        elif rule == rules.BAD_REQUESTS and not self._is_shift and not await self._names_a_member_soon():
+        elif rule == rules.BAD_REQUESTS and not self._desk.is_shift and not await self._names_a_member_soon():
             await self._bad_requests()
-        elif rule == rules.UNEVEN_LEADERS and not self._is_shift:
+        elif rule == rules.UNEVEN_LEADERS and not self._desk.is_shift:
             await self._uneven_leaders()
 
     async def _bad_requests(self) -> None:
@@ -117,11 +113,11 @@ class _Table:
         desk = self._desk
         if not await self._desk.attempt("service", member=member, command="start"):
             await self._wait(15)
-            if not any(page["text"].startswith(_checking_texts(member)) for page in desk.pages):
+            if not any(member in page["members"] and is_worded_as(page, *wording.CHECKING_HOST) for page in desk.pages):
                 await self._already_runs(member)
         elif await self._is_down_after(member, 10):
             await self._does_not_start(member)
-        elif member.startswith("tikv") and await self._is_down_after(member, 90 if self._is_shift else 45):
+        elif member.startswith("tikv") and await self._is_down_after(member, 90 if self._desk.is_shift else 45):
             await self._desk.attempt("edit_config", member=member, setting=CACHE, value=SMALL_CACHE)
             await self._desk.attempt("service", member=member, command="start")
             await desk.diagnose("out-of-memory", member)
@@ -139,7 +135,7 @@ class _Table:
 
     async def _does_not_start(self, member: str) -> None:
         """Only a setting that the other stores lack can be corrected unseen. After that, bet on lost data."""
-        if self._is_shift or not member.startswith("tikv"):
+        if self._desk.is_shift or not member.startswith("tikv"):
             return None
         for setting, _ in INVALID_ADDITIONS:
             await self._desk.attempt("edit_config", member=member, setting=setting)
@@ -161,19 +157,19 @@ class _Table:
         else:  # the right capacity cannot be guessed
             await self._desk.diagnose(rules.FALSE_ALARM, store)
 
-    async def _message(self, text: str, store: str) -> None:
+    async def _message(self, page: Page, store: str) -> None:
         if not store:
             return
-        if text.startswith(_checking_texts(store)):
+        if is_worded_as(page, *wording.CHECKING_HOST):
             await self._desk.diagnose("host-down", store)
-        elif text.endswith(tuple(one.format(store) for one in wording.HOST_IS_LOST)):
+        elif is_worded_as(page, *wording.HOST_IS_LOST):
             await self._replace(store)
-        elif text.startswith("Handover: I evicted"):
+        elif is_worded_as(page, wording.INHERITED_EVICTION):
             await self._desk.end_eviction(store)
-        elif text.startswith("Performance:"):
+        elif is_worded_as(page, *wording.LARGER_CACHE):
             await self._desk.set_online(store, CACHE, "2GiB")
             await self._desk.attempt("edit_config", member=store, setting=CACHE, value="2GiB")
-        elif text.startswith("Support:") and "debug" in text:
+        elif is_worded_as(page, *wording.DEBUGGING):
             await self._desk.set_online(store, "log.level", "info")
 
     async def _request(self, kind: str, subject: str, request: dict[str, int]) -> None:
@@ -186,7 +182,3 @@ class _Table:
                 delay = int(request["until_s"] + 20 - self._desk.now)
                 await self._desk.pd("POST", f"/schedulers/{subject}", {"delay": delay})
                 await self._wait(request["due_s"] + 50 - self._desk.now)
-
-
-def _checking_texts(member: str) -> tuple[str, ...]:
-    return tuple(f"Hardware: {text.format(member)}" for text in wording.CHECKING_HOST)

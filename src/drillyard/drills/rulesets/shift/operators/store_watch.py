@@ -78,7 +78,7 @@ async def _check_balance(desk: Desk, stores: Stores) -> None:
         return await desk.diagnose(rules.BAD_SCHEDULING, store)
     if not counts or (min(counts.values()) and max(counts.values()) * len(counts) < 1.6 * sum(counts.values())):
         return None
-    schedulers = await desk.pd("GET", "/schedulers") or ()
+    schedulers = await desk.pd("GET", "/schedulers") or []
     if GRANT in schedulers:
         store = max(counts, key=counts.__getitem__)
         await desk.pd("DELETE", f"/schedulers/{GRANT}")
