@@ -115,7 +115,7 @@ def test_series_continues_when_cluster_name_is_taken(ran: Ran, monkeypatch) -> N
 
 
 @pytest.mark.parametrize(
-    ("suite", "problem"), [("shifts", "has no level 4"), ("oncall", "--level needs --suite shifts")]
+    ("suite", "problem"), [("shifts", "has no level 4"), ("oncall", "--level needs --suite episodes or --suite shifts")]
 )
 def test_a_level_that_the_suite_lacks_is_a_usage_error(ran: Ran, suite: str, problem: str) -> None:
     with pytest.raises(click.UsageError, match=problem):

@@ -24,7 +24,7 @@ from drillyard.operators.registry import Operator
 
 TEMPLATE = catalogue.TEMPLATE.read_text()
 ONCALL = catalogue.names("oncall")
-VERSIONS = [("basics", 5, "615a7b6b"), ("oncall", 9, "5eaba122"), ("oncall-hard", 7, "b26b707f")]
+VERSIONS = [("basics", 6, "615a7b6b"), ("oncall", 10, "5eaba122"), ("oncall-hard", 8, "b26b707f")]
 NOT_PLAYED = ("title", "source", "evidence", "repair", "solutions", "traps")
 OUTSIDE, BUILT_IN = Operator("a model", None), Operator("rules", None, is_built_in=True)
 

@@ -255,7 +255,7 @@ def test_folder_report_skips_unfinished_trials(tmp_path: Path) -> None:
         ("", "it is empty"),
         ("a diary\n", "line 1 is not JSON"),
         ('{"at": 0, "kind": "load"}\n', "is not a trial header"),
-        ('{"at": 0, "kind": "trial", "format": 4}\n', r"unsupported format 4 \(this version reads up to 3"),
+        ('{"at": 0, "kind": "trial", "format": 5}\n', r"unsupported format 5 \(this version reads up to 4"),
         ('{"at": 0, "kind": "trial", "format": "x"}\n', "unsupported format 'x'"),
         ('{"at": 0, "kind": "trial", "format": 1}\n', "line 1: trial: truth is missing"),
         (tape()[0].line() + '\n{"at": 1, "kind": "load", "operations": 9}\n', "line 2: load: failed is missing"),

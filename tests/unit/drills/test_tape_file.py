@@ -52,9 +52,9 @@ def test_damaged_tape_error_gives_location(lines, why):
         parse(lines)
 
 
-@pytest.mark.parametrize("later", [4, "3", [1]])
+@pytest.mark.parametrize("later", [5, "3", [1]])
 def test_a_later_format_is_refused(later):
-    with pytest.raises(OtherFormat, match="reads up to 3"):
+    with pytest.raises(OtherFormat, match="reads up to 4"):
         parse([changed(FIRST, format=later)])
 
 

@@ -9,7 +9,7 @@ from drillyard.drills.rulesets.episode.generator import LEVELS, SINGLE_EVENTS, g
 from drillyard.drills.rulesets.episode.sources import SUITE
 from drillyard.drills.trial.options import build_session_terms
 
-HASHES = {1: "9c3eba03d334", 2: "04bcd814f6dd", 3: "a4f9da72d1aa"}
+HASHES = {1: "58c4345f97a7", 2: "315094c8e57c", 3: "6a7e2ccdb44d"}
 
 
 @pytest.mark.parametrize("level", LEVELS)

@@ -19,7 +19,7 @@ from drillyard.load.pacing import LoadPacer
 from drillyard.runtimes.contract import UpRequest
 
 pytestmark = pytest.mark.parametrize("level", LEVELS)
-HASHES = {1: "3930d44a8112", 2: "18578d83890c", 3: "23adbddb9eb0"}
+HASHES = {1: "df3b3fc951ce", 2: "c8c8c04e7365", 3: "efd558c8acaf"}
 
 
 @cache

@@ -41,12 +41,12 @@ STORE_CRASHES: Weights = {
     outages.bad_config: 5.0,
 }
 FOLLOWER_CRASHES: Weights = {outages.pd_killed: 0.5, outages.pd_stopped: 0.5, outages.pd_port_taken: 1.0}
-LOSSES: Weights = {losses.host_dead: 1.5, losses.host_reboots: 0.4, losses.disk_wiped: 1.0, losses.data_corrupt: 1.0}
+LOSSES: Weights = {losses.host_dead: 1.0, losses.host_reboots: 0.4, losses.disk_wiped: 0.7, losses.data_corrupt: 0.7}
 DEGRADATIONS: Weights = {
     degradations.slow_disk: 7.0,
     degradations.slow_links: 6.0,
     degradations.lossy_link: 3.5,
-    degradations.clients_cut: 2.0,
+    degradations.clients_cut: 1.5,
 }
 WRONG_LIMITS: Weights = {
     wrong_settings.entry_limit: 6.5,
@@ -55,7 +55,7 @@ WRONG_LIMITS: Weights = {
 }
 SLOW_PD_LEADERS: Weights = {pd_faults.far_pd_leader: 4.0, pd_faults.pd_slow_disk: 3.0}
 STUCK_PD_LEADERS: Weights = {pd_faults.pd_disk_hung: 1.0, pd_faults.pd_port_blocked: 1.2}
-EMPTIED_STORES: Weights = {uneven_leaders.stray_eviction: 1.0, uneven_leaders.leaders_rejected: 4.0}
+EMPTIED_STORES: Weights = {uneven_leaders.stray_eviction: 0.7, uneven_leaders.leaders_rejected: 4.0}
 FALSE_ALARMS: Weights = {false_alarms.false_alarm: 1.5}
 
 BY_ALERT: Mapping[str, Weights] = {
@@ -65,7 +65,7 @@ BY_ALERT: Mapping[str, Weights] = {
     BAD_REQUESTS: {**DEGRADATIONS, **WRONG_LIMITS, **SLOW_PD_LEADERS, **STUCK_PD_LEADERS, pd_faults.pd_blip: 1.5},
     UNEVEN_LEADERS: {
         **EMPTIED_STORES,
-        uneven_leaders.leaders_granted: 1.0,
+        uneven_leaders.leaders_granted: 0.7,
         uneven_leaders.leader_weight: 2.5,
         uneven_leaders.balancing_off: 3.5,
         degradations.evicted_on_purpose: 2.0,
@@ -73,15 +73,15 @@ BY_ALERT: Mapping[str, Weights] = {
 }
 INCIDENTS: Weights = {kind: weight for kinds in BY_ALERT.values() for kind, weight in kinds.items()}
 REQUESTS: Weights = {
-    requests.rolling_change: 2.5,
-    requests.maintenance: 1.5,
-    requests.decommission: 1.5,
-    requests.larger_cache: 2.0,
-    requests.drop_safe_point: 1.5,
+    requests.rolling_change: 1.6,
+    requests.maintenance: 1.0,
+    requests.decommission: 1.0,
+    requests.larger_cache: 1.2,
+    requests.drop_safe_point: 1.2,
 }
 # These take too long for an episode.
 SHIFT_INCIDENTS: Weights = {**INCIDENTS, degradations.inherited_eviction: 2.0}
-SHIFT_REQUESTS: Weights = {**REQUESTS, requests.backup_window: 0.6}
+SHIFT_REQUESTS: Weights = {**REQUESTS, requests.backup_window: 0.4}
 DANGERS: Weights = dict.fromkeys(
     (
         *(dangers.cache_outgrows_memory, dangers.cache_fits_memory, dangers.logs_fill_disk, dangers.logs_fit_disk),

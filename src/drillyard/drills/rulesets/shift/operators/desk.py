@@ -58,6 +58,8 @@ class Desk:
 
     async def _send(self, tool: str, arguments: dict[str, Any]) -> ToolResult:
         response = await self._tools.call(tool, arguments)
+        if tool == "done":  # its response has no status
+            return response
         minutes, seconds = response.value["time"].split(":")
         self.now, self.unread = 60 * int(minutes) + int(seconds), response.value["unread_pages"]
         return response

@@ -25,7 +25,8 @@ async def respond_from_table(desk: Desk) -> None:
     table, handled = _Table(desk), 0
     while True:
         if handled == len(desk.pages):
-            await desk.read_pages(60)
+            if not await desk.read_pages(60) and desk.pages and not desk.is_shift:
+                return  # it has no bet left
         for page in desk.pages[handled:]:
             handled += 1
             await table.respond(page)
