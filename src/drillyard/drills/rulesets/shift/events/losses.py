@@ -23,6 +23,7 @@ from drillyard.model.drill_expectations import AllowedChanges, EventCriteria, Re
 from drillyard.model.state import keys
 
 REPAIRS_OFF = "PD's repairs are off"
+LABEL_SETTINGS = "server.labels*"  # no file has them at first, but an operator may label a new store that way
 VERDICT_S = 60  # when the hardware team says whether a host will return
 
 
@@ -120,7 +121,7 @@ def _data_lost(slot: Slot, fault: str, title: str, evidence: str) -> ShiftEvent:
         allowed=replace(
             allowed,
             changes=(*allowed.changes, f"stop {store}", f"delete-data {store}"),
-            may_stay=(*allowed.may_stay, keys.CONFIG_FILE.of(store, "server.labels*")),
+            may_stay=(*allowed.may_stay, keys.CONFIG_FILE.of(store, LABEL_SETTINGS)),
         ),
         allowance_s=slot.allowance_s(0, store_bad_s=70),
         explanation=f"{evidence} Delete the store in PD with `?force=true`, start it with an empty data directory, and "
