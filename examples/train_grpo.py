@@ -27,7 +27,7 @@ from drillyard.drills.rulesets.shift.operators.desk import Desk
 from drillyard.drills.rulesets.shift.operators.expert import work_shift
 
 MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
-WARM_UP_EPISODES, WARM_UP_EPOCHS = 6, 3
+WARM_UP_EPISODES, WARM_UP_EPOCHS = 6, 2
 STEPS, GROUP_SIZE, MAX_TURNS = 3, 4, 5
 TRAINING_SEEDS = range(1_000_000)  # all other seeds are for testing
 SIMPLE_EVENTS = {"store-killed", "store-frozen"}
@@ -204,6 +204,7 @@ def train(model: Path, seeds: list[int], folder: Path) -> None:
         per_device_train_batch_size=GROUP_SIZE,
         max_tool_calling_iterations=MAX_TURNS,
         max_completion_length=160,
+        temperature=1.2,  # a group in which all rewards are equal gives no gradient
         learning_rate=1e-5,
         **TRAINER_OPTIONS,
     )
