@@ -134,14 +134,18 @@ class OnCall:
         return shorten(tool, self.env.step(tool, arguments))
 
 
+def format_call(tool: str, arguments: dict[str, Any] | str) -> str:
+    values = arguments if isinstance(arguments, str) else ", ".join(map(str, arguments.values()))
+    return f"{tool}({values})"
+
+
 def episode_reward(environments: list[OnCall], trainer_state: TrainerState, **_: Any) -> list[float | None]:
     """Finish and print a group's episodes. A void one has the reward None, which TRL leaves out of the advantages."""
     episodes = [one.env for one in environments]
     rewards = [env.finish().reward for env in episodes]
     print(f"step {trainer_state.global_step + 1}: rewards {json.dumps(rewards)}")
     for env in episodes:
-        calls = [f"{name}({', '.join(map(str, arguments.values()))})" for name, arguments in env.calls]
-        print(f"  seed {env.seed}:", *calls, flush=True)
+        print(f"  seed {env.seed}:", *(format_call(*call) for call in env.calls), flush=True)
     return rewards
 
 
