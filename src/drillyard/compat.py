@@ -29,7 +29,9 @@ MOVED = {  # old module -> the modules that replace it
     "drills.shifts.degradations": ("drills.rulesets.shift.events.degradations",),
     "drills.shifts.events": ("drills.rulesets.shift.events.parts",),
     "drills.shifts.generator": ("drills.rulesets.shift.generator",),
-    "drills.shifts.outages": ("drills.rulesets.shift.events.outages", "drills.rulesets.shift.events.losses"),
+    "drills.shifts.outages": tuple(
+        f"drills.rulesets.shift.events.{name}" for name in ("outages", "losses", "pd_faults", "false_alarms")
+    ),
     "drills.shifts.requests": ("drills.rulesets.shift.events.requests",),
     "drills.spec.combining": ("drills.rulesets.incident.combining",),
     "drills.spec.format_1": ("drills.rulesets.format_1.files",),

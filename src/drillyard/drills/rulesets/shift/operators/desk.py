@@ -30,7 +30,7 @@ class Desk:
         self.firing: set[str] = set()
         self.usual_settings: dict[str, Any] = {}  # what a store's file should have; empty until known
         self.requested_settings: set[str] = set()  # those in which stores may differ
-        self.diagnosed: set[str] = set()
+        self._diagnosed_at: dict[str, float] = {}
         self.pd_settles_at = 0.0  # until then, the clients' statistics still show the last change of PD's leader
         self.follow_ups: list[Duty] = []  # new duties, which the agenda has yet to take on
         self.evicted: dict[str, float] = {}  # store -> since when
@@ -84,8 +84,11 @@ class Desk:
         key = f"{MEMBER_DOWN}/{member}"
         return key in self.firing or self.now - self._cleared_at.get(key, -math.inf) < 30
 
+    def was_diagnosed_recently(self, subject: str) -> bool:
+        return self.now - self._diagnosed_at.get(subject, -math.inf) < 180
+
     async def diagnose(self, cause: str, subject: str) -> None:
-        self.diagnosed.add(subject)
+        self._diagnosed_at[subject] = self.now
         await self.call("diagnose", cause=cause, subject=subject)
 
     async def pd(self, method: str, path: str, body: object = None) -> Any:

@@ -58,7 +58,7 @@ async def handle_space_alert(desk: Desk, store: str) -> Duty:
         await desk.diagnose("low-space", store)
     elif await settings.correct_running_store(desk, store):
         await desk.diagnose("bad-config", store)
-    elif store not in desk.diagnosed:
+    elif not desk.was_diagnosed_recently(store):  # the alert may lag behind the repair
         await desk.diagnose(rules.FALSE_ALARM, store)
     yield 0
 
