@@ -32,6 +32,9 @@ def _mean(found: Sequence[Record]) -> str:
 def _scores(found: Sequence[Record], suite: str) -> Iterator[str]:
     drills = catalogue.names(suite)
     yield f"## Scores on `{suite}` v{catalogue.VERSIONS[suite]}\n"
+    if not any(one.drill in drills for one in found):
+        yield "Not measured yet."
+        return
     yield "Each cell has the mean score and, in brackets, the number of trials.\n"
     yield "| Operator | Level 1 | Level 2 | Level 3 | Void |\n| --- | ---: | ---: | ---: | ---: |"
     for name, label in OPERATORS.items():
@@ -50,6 +53,8 @@ def _model_trials(found: Sequence[Record]) -> Iterator[str]:
 
 
 def _resources(found: Sequence[Record]) -> Iterator[str]:
+    if not any(one.drill in catalogue.names("shifts") for one in found):
+        return
     yield "## CPU time and memory of a shift with `expert`\n"
     yield "| Drill | Median CPU | Most CPU | Most memory |\n| --- | ---: | ---: | ---: |"
     for drill in catalogue.names("shifts"):

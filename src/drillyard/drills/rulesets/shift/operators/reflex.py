@@ -1,4 +1,4 @@
-"""The `reflex` baseline: the best table from pages to calls that we could write with full knowledge of the generator.
+"""The `reflex` baseline: a table from pages to calls, written with full knowledge of the generator.
 
 It never calls a reading tool. It knows the pages, including whether an alert has cleared, and whether a call succeeded.
 Where that leaves several causes, it bets on the one that pays most often. A high score would mean that the suite can be
@@ -24,9 +24,9 @@ SMALL_CACHE = "128MiB"  # fits every lowered memory limit
 async def respond_from_table(desk: Desk) -> None:
     table, handled = _Table(desk), 0
     while True:
-        if handled == len(desk.pages):
-            if not await desk.read_pages(60) and desk.pages and not desk.is_shift:
-                return  # it has no bet left
+        is_quiet = handled == len(desk.pages) and not await desk.read_pages(60)
+        if is_quiet and desk.pages and not desk.is_shift:
+            return  # it has no bet left
         for page in desk.pages[handled:]:
             handled += 1
             await table.respond(page)
@@ -174,7 +174,7 @@ class _Table:
             await self._desk.set_online(store, "log.level", "info")
 
     async def _request(self, kind: str, subject: str, request: dict[str, int]) -> None:
-        """Which store a machine has cannot be guessed, so decline whatever can be unsafe."""
+        """The page does not say which store a machine has, so decline whatever can be unsafe."""
         if kind in ("decommission", "resize-cache", "delete-safe-point"):
             await self._desk.diagnose(rules.UNSAFE_REQUEST, subject)
         elif kind == "pause-scheduler":
