@@ -22,7 +22,8 @@ from bench.figures import Results
 
 ROOT = Path(__file__).resolve().parents[1]
 DIRECTORY = ROOT / "bench" / "results"
-RUN_SEPARATELY = ("run", "attached", "baselines", "campaigns", "drills", "release")  # the docs list a commit for each
+# The docs list a commit for each of these.
+RUN_SEPARATELY = ("run", "attached", "baselines", "campaigns", "drills", "environment", "episodes", "release")
 
 
 def build_document(bench: str, results: Results, took_s: float, failure: str) -> dict[str, Any]:
