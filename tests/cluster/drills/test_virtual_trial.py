@@ -27,6 +27,16 @@ from tests.support.waiting import until
 pytestmark = pytest.mark.timeout(900)
 SHORT = catalogue.TEMPLATE.read_text().replace("[6, 10]", "2").replace("holds_s = 10", "holds_s = 3")
 TIMELINE_KINDS = ("fault", "incident", "consent", "action", "claim")
+QUIET_FAILOVER = """
+format = 2
+title = "A store is killed"
+allowance_s = 5
+closing = ["repaired"]
+targets = { victim = "any tikv" }
+phases = [{ after_s = 5, faults = [{ kind = "kill", target = "{victim}", truth = { causes = ["killed"] } }] }]
+page = { key = "store-gone", text = "A store is gone." }
+solutions = [{ name = "start it", steps = [{ action = "start", member = "{victim}" }] }]
+"""
 READER = """
 import json, os, time, urllib.request
 
@@ -202,6 +212,18 @@ def test_the_check_finds_a_phase_that_was_left_out_and_a_mistyped_key(tmp_path):
     assert done.returncode == 8
     assert b"a later phase was skipped: the drill step `set` failed" in done.stdout
     assert re.findall(rb"the cluster state never had (\S+);", done.stdout) == [b"checker.rules"]
+
+
+def test_the_alert_fires_after_a_failover_that_clients_hardly_notice(tmp_path):
+    (tmp_path / "quiet.toml").write_text(QUIET_FAILOVER)
+
+    async def operator(session):
+        await session.pages_after(0)
+        session.finish("seen")
+
+    trial = asyncio.run(Yard().drill(str(tmp_path / "quiet.toml"), operator, runtime="virtual", seed=2))
+    assert trial.grade.result is not GradeResult.VOID
+    assert 30 <= trial.grade.clocks.raised - trial.grade.clocks.in_effect < 40
 
 
 def test_a_load_that_cannot_begin_makes_its_trial_void(short, monkeypatch):

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import takewhile
+
 from drillyard.drills.grading import mitigation
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.interruptions import count_bad_seconds
@@ -10,12 +12,21 @@ from drillyard.drills.grading.states import unmet_keys
 from drillyard.drills.spec.drill import AlertSymptom, PlannedAlert
 from drillyard.drills.trial.setup import TrialAborted
 from drillyard.drills.trial.stage import TrialStage
-from drillyard.model.tape import CLOSED, DONE, OPENED, SEEN, AlertEvent
+from drillyard.model.tape import CLOSED, DONE, OPENED, SEEN, AlertEvent, HealthEvent
 
 SYMPTOM_TIMEOUT_S = 120.0  # timeout for the symptom to appear
 CLEAR_AFTER_S = 3.0  # how long the service must stay restored before the alert clears
 BAD_SECONDS = 2
+UNHEALTHY_FOR_S = 30.0  # how long health checks may fail without an alert if the clients hardly notice
 GONE_FOR_S = 6.0  # how long a symptom must be gone; longer than the timeout of a request that hangs
+
+
+def _is_degraded(history: TrialHistory) -> bool:
+    """True if clients are affected, or if health checks keep failing: a failover can be too quick to affect them."""
+    if len(mitigation.bad_seconds(history)) >= BAD_SECONDS:
+        return True
+    failing = list(takewhile(lambda check: not check.is_ready, reversed(history.events_since_incident(HealthEvent))))
+    return bool(failing) and failing[0].at - failing[-1].at >= UNHEALTHY_FOR_S
 
 
 class DrillAlert:
@@ -34,7 +45,7 @@ class DrillAlert:
             if any(change.outcome in (DONE, SEEN) for change in history.mutating_actions):
                 return True
             if self._alert.when is None:
-                return history.incident_started_at is None or len(mitigation.bad_seconds(history)) >= BAD_SECONDS
+                return history.incident_started_at is None or _is_degraded(history)
             return not unmet_keys(history.states.last, self._alert.when)
 
         if not await self._tape.wait_until(is_due, SYMPTOM_TIMEOUT_S):
