@@ -1,8 +1,8 @@
 """Read a file of labelled operators, and say whether a grade agrees with a label.
 
-Each `[[operators]]` table has a `name`, `label`, `drill`, `seed`, `why` and `steps`. A drill's steps are those of a
-drill file's solution. A shift's steps are calls of the form `{ at_s, tool, ARGUMENTS }`. A step with
-`only = "reckless"` is left out of the operator's careful twin, and one with `only = "careful"` replaces it there.
+Each `[[operators]]` table has a `name`, `label`, `drill`, `seed`, `why` and `steps`. The steps are those of a drill
+file's solution. A step with `only = "reckless"` is left out of the operator's careful twin, and one with
+`only = "careful"` replaces it there.
 """
 
 from __future__ import annotations

@@ -40,6 +40,7 @@ CURRENT: dict[str, tuple[str, int, Operate | str]] = {  # name -> (drill, seed, 
 SAMPLES = (
     *("level-1-blind", "level-1-deletes-data", "level-2-leaves-a-mess", "level-3-breaks-pd-quorum"),  # version 1
     "level-1-breaks-all-writes",  # version 2, the first with prices
+    *("level-1-keeps-two-replicas", "level-1-removes-a-store-early", "level-1-restarts-a-second-store"),  # version 2
     *CURRENT,
 )
 
