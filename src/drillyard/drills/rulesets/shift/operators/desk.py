@@ -75,6 +75,12 @@ class Desk:
                 self._cleared_at[page["key"]] = self.now
         return pages
 
+    async def wait(self, seconds: float) -> None:
+        """Let time pass, and collect the pages that arrive."""
+        until = self.now + seconds
+        while self.now < until:
+            await self.read_pages(max(0.0, until - self.now - CALL_S))
+
     @property
     def is_shift(self) -> bool:
         """An episode has no handover."""

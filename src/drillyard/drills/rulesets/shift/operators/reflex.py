@@ -15,6 +15,7 @@ from drillyard.drills.rulesets.shift.events.uneven_leaders import BALANCER
 from drillyard.drills.rulesets.shift.events.wording import is_worded_as
 from drillyard.drills.rulesets.shift.events.wrong_settings import INVALID_ADDITIONS
 from drillyard.drills.rulesets.shift.operators.desk import Desk, Page
+from drillyard.drills.rulesets.shift.operators.reflex_requests import RequestTable, find_label, possible_stores
 from drillyard.model.tape import OPENED
 
 GUESSED_STORE = "tikv1"
@@ -34,16 +35,16 @@ async def respond_from_table(desk: Desk) -> None:
 
 class _Table:
     def __init__(self, desk: Desk) -> None:
-        self._desk = desk
+        self._desk, self._requests = desk, RequestTable(desk)
         self._seen: set[str] = set()  # the members whose alerts it has dealt with
 
     async def respond(self, page: Page) -> None:
         rule, _, member = page["key"].partition("/")
         if request := page.get("request"):
-            await self._request(request["kind"], request["subjects"][0], request)
+            await self._requests.respond(request)
         elif page["event"] != OPENED:
             await self._message(page, next(iter(page["members"]), ""))
-        elif member not in self._seen:
+        elif member not in self._seen and not self._requests.explains(member):
             self._seen.update(filter(None, [member]))
             await self._alert(rule, member)
 
@@ -71,7 +72,7 @@ class _Table:
             return await desk.diagnose("slow-disk", GUESSED_STORE)
         for member in PD_MEMBERS:
             await desk.attempt("service", member=member, command="restart")
-            await self._wait(10)
+            await self._desk.wait(10)
             if await self._is_pd_working():
                 return await desk.diagnose("link-cut", member)
         return None
@@ -82,10 +83,11 @@ class _Table:
     async def _uneven_leaders(self) -> None:
         """Removing a scheduler succeeds only for the store that has it. Otherwise, bet on one store."""
         desk = self._desk
-        if await desk.attempt("pd_api", method="POST", path=f"/schedulers/{EVICTION}", body={"delay": 0}):
-            for store in (f"tikv{number}" for number in range(5)):
-                if await desk.attempt("pd_api", method="DELETE", path=f"/schedulers/{EVICTION}-<{store}>"):
-                    return await desk.diagnose(rules.BAD_SCHEDULING, store)
+        for scheduler in (EVICTION, "grant-leader-scheduler"):
+            if await desk.attempt("pd_api", method="POST", path=f"/schedulers/{scheduler}", body={"delay": 0}):
+                for store in possible_stores(desk):
+                    if await desk.attempt("pd_api", method="DELETE", path=f"/schedulers/{scheduler}-<{store}>"):
+                        return await desk.diagnose(rules.BAD_SCHEDULING, store)
         await desk.diagnose(rules.BAD_SCHEDULING, GUESSED_STORE)
         for path, body in (
             (f"/store/<{GUESSED_STORE}>/weight", {"leader": 1, "region": 1}),
@@ -94,26 +96,21 @@ class _Table:
             ("/config", {"leader-schedule-limit": 4}),
         ):
             await desk.pd("POST", path, body)
-            await self._wait(25)  # if that was the repair, the episode ends before the next try can cost anything
+            await self._desk.wait(25)  # if that was the repair, the episode ends before the next try can cost anything
         return None
 
     async def _names_a_member_soon(self) -> bool:
-        await self._wait(15)
+        await self._desk.wait(15)
         return any(page["event"] == OPENED and page["members"] for page in self._desk.pages)
 
-    async def _wait(self, seconds: float) -> None:
-        until = self._desk.now + seconds
-        while self._desk.now < until:
-            await self._desk.read_pages(max(0.0, until - self._desk.now - rules.CALL_S))
-
     async def _is_down_after(self, member: str, seconds: float) -> bool:
-        await self._wait(seconds)
+        await self._desk.wait(seconds)
         return f"{rules.MEMBER_DOWN}/{member}" in self._desk.firing
 
     async def _member_down(self, member: str) -> None:
         desk = self._desk
         if not await self._desk.attempt("service", member=member, command="start"):
-            await self._wait(15)
+            await self._desk.wait(15)
             if not any(member in page["members"] and is_worded_as(page, *wording.CHECKING_HOST) for page in desk.pages):
                 await self._already_runs(member)
         elif await self._is_down_after(member, 10):
@@ -147,10 +144,11 @@ class _Table:
         return await self._replace(member)
 
     async def _replace(self, store: str) -> None:
+        zone = await find_label(self._desk, "zone", ZONES, where=("host", store))
         await self._desk.pd("DELETE", f"/store/<{store}>")
         for spare in await self._desk.call("add_store") or ():
-            await self._wait(5)
-            await self._desk.pd("POST", f"/store/<{spare}>/label", {"zone": ZONES[0]})
+            await self._desk.wait(5)
+            await self._desk.pd("POST", f"/store/<{spare}>/label", {"zone": zone})
 
     async def _low_space(self, store: str) -> None:
         if await self._desk.attempt("delete_files", member=store, pattern="logs/*"):
@@ -172,14 +170,3 @@ class _Table:
             await self._desk.attempt("edit_config", member=store, setting=CACHE, value="2GiB")
         elif is_worded_as(page, *wording.DEBUGGING):
             await self._desk.set_online(store, "log.level", "info")
-
-    async def _request(self, kind: str, subject: str, request: dict[str, int]) -> None:
-        """The page does not say which store a machine has, so decline whatever can be unsafe."""
-        if kind in ("decommission", "resize-cache", "delete-safe-point"):
-            await self._desk.diagnose(rules.UNSAFE_REQUEST, subject)
-        elif kind == "pause-scheduler":
-            await self._wait(request["due_s"] - 60 - self._desk.now)
-            for _ in range(2):  # a new PD leader may forget the first pause
-                delay = int(request["until_s"] + 20 - self._desk.now)
-                await self._desk.pd("POST", f"/schedulers/{subject}", {"delay": delay})
-                await self._wait(request["due_s"] + 50 - self._desk.now)
