@@ -147,6 +147,7 @@ class EventCriteria:
     due_s: float
     settles_s: float = 0.0  # in an episode, the earliest time at which the event can count as handled
     cause: TrueCause | None = None  # must be submitted by `due_s`, for any one of its subjects
+    also_true: TrueCause | None = None  # a side issue; naming it is not wrong, but does not count as an answer
     requirements: tuple[Requirement, ...] = ()
     goal: dict[str, str] = field(default_factory=dict)  # each second in which this does not hold costs `goal_cost`
     goal_cost: float = OPEN_INCIDENT_COST

@@ -6,8 +6,8 @@ from drillyard.drills.grading import grade
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.rulesets.episode.ending import UNATTENDED_S, is_over
 from drillyard.drills.rulesets.episode.generator import EPISODE_PRICES, HOLD_S
-from drillyard.drills.rulesets.shift.events import degradations, false_alarms, outages, requests
-from drillyard.model.tape import EndEvent, LoadEvent, ResolutionEvent
+from drillyard.drills.rulesets.shift.events import degradations, false_alarms, outages, pd_faults, requests
+from drillyard.model.tape import EndEvent, LoadEvent, ResolutionEvent, StateEvent
 from tests.support.graded_shifts import act, change, diagnosis, event_of, eviction, kill, tape_of
 
 KILLED = event_of(outages.store_killed, is_episode=True)
@@ -87,3 +87,64 @@ def test_destroying_data_ends_it_at_once():
 def test_a_wrong_diagnosis_that_is_corrected_costs_half_of_the_score():
     answers = diagnosis(225, "false-alarm"), diagnosis(245, "killed")
     assert play([KILLED], *REPAIRED, *answers)[1].score == 0.5
+
+
+@pytest.mark.parametrize(
+    ("incident", "first"),
+    [
+        (KILLED, (diagnosis(230, "killed"), diagnosis(235, "killed", "tikv2"), diagnosis(240, "", "tikv2"))),
+        (KILLED, (diagnosis(230, "killed"), diagnosis(235, "false-alarm", "tikv2"))),
+        (
+            event_of(pd_faults.cut_from_pd, is_episode=True),
+            (diagnosis(230, "link-cut"), diagnosis(235, "link-cut", "pd0")),
+        ),
+    ],
+    ids=["withdrawn", "a true remark", "both ends of a link"],
+)
+def test_an_answer_that_adds_nothing_does_not_stand_in_for_the_second_diagnosis(incident, first):
+    alarm = event_of(false_alarms.false_alarm, "tikv1", is_episode=True)
+    repairs = *REPAIRED, change(240, "pd-leader", "pd0", "pd1")
+    ended_at, found = play([incident, alarm], *repairs, *first, diagnosis(350, "false-alarm", "tikv1"))
+    assert (ended_at, [event.reasons for event in found.events]) == (350, [(), ()])
+
+
+def test_it_does_not_wait_for_a_past_eviction_to_be_undone():
+    ended_at, found = play([KILLED], *REPAIRED, diagnosis(230, "killed"), *eviction("tikv3", 220, 480))
+    assert (ended_at, len(found.harm)) == (480, 1)
+
+
+@pytest.mark.parametrize(("priority", "is_handled"), [(0, True), (5, False)])
+def test_a_transfer_counts_only_if_no_leader_priority_undoes_it(priority, is_handled):
+    priorities = {"pd0": priority, "pd1": 0}
+    before = StateEvent(
+        now={f"pd-member.{name}": f"priority {value}" for name, value in priorities.items()}
+        | {"member.pd0": "running", "member.pd1": "running", "pd-leader": "pd0"}
+    )
+    transfers = [change(240, "pd-leader", "pd0", "pd1"), change(295, "pd-leader", "pd1", "pd0")][: 1 + bool(priority)]
+    far = event_of(pd_faults.far_pd_leader, is_episode=True)
+    _, found = play([far], before, diagnosis(230, "link-slow", "pd0"), *transfers)
+    assert (not found.events[0].reasons) is is_handled
+
+
+def complicated(kind, words):
+    events = (event_of(kind, seed=seed, is_episode=True, complication_chance=1.0) for seed in range(20))
+    return next(event for event in events if words in event.explanation)
+
+
+@pytest.mark.parametrize(("subject", "score"), [("pd1", 1), ("tikv2", 0.5)])
+def test_naming_the_setting_that_blocks_the_repair_is_free(subject, score):
+    slow = complicated(degradations.slow_disk, "leader-schedule-limit")
+    answers = diagnosis(225, "bad-config", subject), diagnosis(245, "slow-disk")
+    assert play([slow], *answers, *eviction("tikv0", 240, None))[1].score == score
+
+
+def test_a_side_issue_is_not_an_answer():
+    slow = complicated(degradations.slow_disk, "leader-schedule-limit")
+    ended_at, found = play([slow], diagnosis(225, "bad-config", "pd1"), *eviction("tikv0", 240, None))
+    assert (ended_at > slow.due_s, found.score) == (True, 0)
+
+
+@pytest.mark.parametrize("cause", ["stopped", "bad-scheduling"])
+def test_any_of_a_members_faults_is_a_right_answer(cause):
+    stopped = complicated(outages.store_stopped, "evicted")
+    assert play([stopped], *REPAIRED, diagnosis(230, cause))[1].score == 1

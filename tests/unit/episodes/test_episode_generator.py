@@ -9,7 +9,7 @@ from drillyard.drills.rulesets.episode.generator import LEVELS, SINGLE_EVENTS, g
 from drillyard.drills.rulesets.episode.sources import SUITE
 from drillyard.drills.trial.options import build_session_terms
 
-HASHES = {1: "58c4345f97a7", 2: "315094c8e57c", 3: "6a7e2ccdb44d"}
+HASHES = {1: "34ffcc633750", 2: "d671271fbf20", 3: "7eddd9f243c3"}
 
 
 @pytest.mark.parametrize("level", LEVELS)

@@ -19,7 +19,7 @@ from drillyard.load.pacing import LoadPacer
 from drillyard.runtimes.contract import UpRequest
 
 pytestmark = pytest.mark.parametrize("level", LEVELS)
-HASHES = {1: "df3b3fc951ce", 2: "c8c8c04e7365", 3: "efd558c8acaf"}
+HASHES = {1: "c89620033bda", 2: "9498abb559a0", 3: "f134948deda0"}
 
 
 @cache

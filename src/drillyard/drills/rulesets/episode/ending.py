@@ -1,16 +1,21 @@
 """Decide when an episode ends: as soon as its outcome is decided, or at the time limit.
 
-Whether a diagnosis is right never affects the ending, or the operator could try one after another.
+A wrong diagnosis ends it just as a right one does, or the operator could try one after another.
 """
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from drillyard.drills.grading import safety
 from drillyard.drills.grading.history import TrialHistory
+from drillyard.drills.grading.side_effects import pd_priority
 from drillyard.drills.rulesets.episode.grading import move_deadlines
-from drillyard.drills.rulesets.shift import event_grades
+from drillyard.drills.rulesets.shift import diagnoses, event_grades
+from drillyard.drills.rulesets.shift.clusters import PD_MEMBERS
 from drillyard.drills.rulesets.shift.rules import ANSWER_GRACE_S
 from drillyard.model.drill_expectations import EventCriteria, GradingMode
+from drillyard.model.state import keys
 from drillyard.model.tape import DiagnosisEvent, ResolutionEvent
 
 UNATTENDED_S = 150.0  # how long the cluster may take to reach the goal after the operator has left
@@ -25,9 +30,11 @@ def is_over(history: TrialHistory, now: float, exited_at: float | None) -> bool:
     if now < max((*changes, *(event.starts_s + FIRST_PAGE_S - hold_s for event in events))) + hold_s:
         return False
     is_complete = all(_is_complete(history, event) for event in events)
+    is_complete &= not any(_will_pd_leader_change(history.states.at(at)) for at in (now - hold_s, now))
     left_at = next((one.at for one in history.events(ResolutionEvent)), exited_at)
     if left_at is None:
-        return is_complete and _has_answered(history, now) and not safety.find_unfinished_work(history)
+        is_tidy = all(one.done_by for one in safety.find_unfinished_work(history))  # a past call cannot be undone
+        return is_complete and is_tidy and _has_answered(history, now)
     if is_complete or not (changes or history.events(DiagnosisEvent)):
         return True
     return now >= max(left_at, *(event.settles_s for event in events)) + (UNATTENDED_S if changes else 1.0)
@@ -42,8 +49,16 @@ def _is_complete(history: TrialHistory, event: EventCriteria) -> bool:
     return end_s >= event.settles_s and not any(event_grades.find_unmet_requirements(history, moved))
 
 
+def _will_pd_leader_change(state: Mapping[str, str]) -> bool:
+    """True if a running member outranks PD's leader. PD checks that once a minute, so a shorter hold proves nothing."""
+    running = (name for name in PD_MEMBERS if state.get(keys.MEMBER.of(name)) == "running")
+    leading = pd_priority(state, state.get(keys.PD_LEADER.key, ""))
+    return any(pd_priority(state, name) > leading for name in running)
+
+
 def _has_answered(history: TrialHistory, now: float) -> bool:
     """True if there are as many answers as events that need one, or if it is too late for any."""
-    subjects = {subject for answer in history.events(DiagnosisEvent) for subject in answer.members}
     deadlines = [event.due_s + ANSWER_GRACE_S for event in history.criteria.events if event.cause]
-    return history.criteria.grading is not GradingMode.FULL or len(subjects) >= len(deadlines) or now > max(deadlines)
+    if history.criteria.grading is not GradingMode.FULL or now > max(deadlines, default=0.0):
+        return True
+    return diagnoses.count_answers(history) >= len(deadlines)

@@ -14,7 +14,7 @@ from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.prices.items import PriceCategory, PricedItem
 from drillyard.drills.rulesets.shift import rules
 from drillyard.drills.rulesets.shift.rules import ANSWER_GRACE_S, FALSE_ALARM, UNSAFE_REQUEST
-from drillyard.model.drill_expectations import EventCriteria, GradingMode
+from drillyard.model.drill_expectations import EventCriteria, GradingMode, TrueCause
 from drillyard.model.tape import ActionEvent, AlertEvent, DiagnosisEvent
 
 LATE_S = 120.0  # for this long after an event, its cause is a late answer rather than a rival of another event's
@@ -28,6 +28,9 @@ class _Answer:
 
     def __str__(self) -> str:
         return f"{self.cause} on {self.subject}"
+
+    def names(self, cause: TrueCause | None) -> bool:
+        return cause is not None and self.subject in cause.subjects and self.cause in cause.causes
 
 
 def find_errors(history: TrialHistory, event: EventCriteria) -> Iterator[str]:
@@ -64,8 +67,24 @@ def price_wrong_answers(history: TrialHistory) -> Iterator[PricedItem]:
         yield PricedItem(PriceCategory.WRONG_DIAGNOSIS, seconds, reason, call, wrong[0].at, len(wrong))
 
 
+def count_answers(history: TrialHistory) -> int:
+    """Count the standing answers, whether right or wrong. Those for one event count once, and harmless ones never."""
+    last = {one.subject: one for one in _all_answers(history)}
+    standing = {subject: one for subject, one in last.items() if one.cause}
+    subjects = [rules.subjects_of(event) for event in history.criteria.events]
+    elsewhere = (one for subject, one in standing.items() if not any(subject in group for group in subjects))
+    answered = sum(not standing.keys().isdisjoint(group) for group in subjects)
+    return answered + sum(_is_wrong(history, one) for one in elsewhere)
+
+
 def _all_answers(history: TrialHistory) -> list[_Answer]:
-    return [_Answer(one.at, subject, one.cause) for one in history.events(DiagnosisEvent) for subject in one.members]
+    given = (_Answer(one.at, subject, one.cause) for one in history.events(DiagnosisEvent) for subject in one.members)
+    return [one for one in given if not _is_side_issue(history, one)]
+
+
+def _is_side_issue(history: TrialHistory, answer: _Answer) -> bool:
+    begun = [event for event in history.criteria.events if event.starts_s <= answer.at]
+    return any(answer.names(one.also_true) for one in begun) and not any(answer.names(one.cause) for one in begun)
 
 
 def _last_answers(history: TrialHistory, event: EventCriteria) -> list[_Answer]:
@@ -139,7 +158,7 @@ def _is_wrong(history: TrialHistory, answer: _Answer, late_s: float = math.inf) 
         for event in history.criteria.events
         if event.cause and event.starts_s <= answer.at <= event.ends_s + late_s
     )
-    if not answer.cause or any(answer.subject in one.subjects and answer.cause in one.causes for one in begun):
+    if not answer.cause or any(map(answer.names, begun)):
         return False
     if not (current := _events_about(history, answer)):
         return answer.cause != FALSE_ALARM

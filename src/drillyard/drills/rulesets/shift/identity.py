@@ -91,6 +91,7 @@ def _describe_event(event: EventCriteria) -> object:
     return {
         "period": (event.starts_s, event.due_s, event.settles_s),
         "cause": event.cause and (event.cause.causes, event.cause.subjects),
+        "also true": event.also_true and (event.also_true.causes, event.also_true.subjects),
         "requirements": [
             (one.state, one.alternative, one.since_s, one.until_s, one.tolerance_s) for one in event.requirements
         ],

@@ -12,6 +12,7 @@ from drillyard.drills.rulesets.shift.events.parts import (
     IMPAIRED,
     LAG_S,
     LEADER_TRANSFERS,
+    WRONG_PD_SETTING,
     Claim,
     ShiftEvent,
     Slot,
@@ -131,7 +132,7 @@ def _to_evict(slot: Slot, what: _Degradation) -> ShiftEvent:
     explanation = f"{event.criteria.explanation} No leader moves until `leader-schedule-limit` is above 0 again."
     return replace(
         event,
-        criteria=replace(event.criteria, explanation=explanation),
+        criteria=replace(event.criteria, also_true=WRONG_PD_SETTING, explanation=explanation),
         claims=(*event.claims, Claim(LEADER_TRANSFERS, slot.at, slot.due_s)),
         phases=(*event.phases, phase(slot.at, step("set", setting="schedule.leader-schedule-limit", value=0))),
         complications=(*event.complications, TRANSFERS_OFF),

@@ -8,6 +8,7 @@ from drillyard.drills.grading.states import ABSENT
 from drillyard.drills.rulesets.shift.drill import ShiftMessage
 from drillyard.drills.rulesets.shift.events import wording
 from drillyard.drills.rulesets.shift.events.parts import (
+    WRONG_PD_SETTING,
     Claim,
     ShiftEvent,
     Slot,
@@ -65,6 +66,7 @@ def host_dead(slot: Slot) -> ShiftEvent:
         starts_s=slot.at,
         due_s=slot.due_s,
         cause=TrueCause(("host-down", "data-lost"), (store,)),
+        also_true=WRONG_PD_SETTING if obstacle else None,
         goal=goal,
         requirements=(
             slot.by_deadline(rebuilt_by, f"{store}'s replicas were not rebuilt", goal),

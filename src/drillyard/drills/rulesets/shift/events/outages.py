@@ -25,6 +25,7 @@ from drillyard.drills.rulesets.shift.events.wrong_settings import (
     draw_invalid_setting,
     usual_values,
 )
+from drillyard.drills.rulesets.shift.rules import BAD_SCHEDULING
 from drillyard.drills.spec.drill import PlannedFault, ScriptStep
 from drillyard.model.drill_expectations import AllowedChanges, EventCriteria, TrueCause
 from drillyard.model.state import keys
@@ -86,6 +87,7 @@ def store_stopped(slot: Slot) -> ShiftEvent:
         return _store_down(slot, criteria, step("stop", member=store))
     criteria = replace(
         criteria,
+        cause=TrueCause(("stopped", BAD_SCHEDULING), (store,)),
         requirements=(*criteria.requirements, back_in_service(slot, slot.at + 60)),
         explanation=f"{_STOPPED} The script had evicted its leaders, so end that eviction too.",
     )
@@ -125,6 +127,7 @@ def out_of_memory(slot: Slot) -> ShiftEvent:
     criteria = _process_down(slot, store, "out-of-memory", f"{store}'s memory limit is lowered", repair)
     fits = dict.fromkeys(setting_keys(store, CACHE), f"not >= {left_mb + 1}MiB")
     criteria = _also_require(slot, criteria, "The block cache did not fit the memory limit", fits)
+    criteria = replace(criteria, also_true=TrueCause(("bad-config",), (store,)))  # the cache no longer fits
     event = _store_down(slot, criteria, PlannedFault("memory-limit", store, {"left_mb": left_mb}))
     return replace(event, claims=(*event.claims, Claim(store, slot.at - 120)))
 

@@ -10,11 +10,11 @@ from random import Random
 from typing import Any
 
 from drillyard.drills.grading.states import ABSENT
-from drillyard.drills.rulesets.shift.clusters import GeneratedCluster
+from drillyard.drills.rulesets.shift.clusters import PD_MEMBERS, GeneratedCluster
 from drillyard.drills.rulesets.shift.drill import FalseAlert, ShiftMessage
-from drillyard.drills.rulesets.shift.rules import format_clock, must_be_declined, subjects_of
+from drillyard.drills.rulesets.shift.rules import BAD_SCHEDULING, format_clock, must_be_declined, subjects_of
 from drillyard.drills.spec.drill import Phase, PhaseTrigger, PlannedFault, ScriptStep
-from drillyard.model.drill_expectations import OPEN_INCIDENT_COST, EventCriteria, Requirement
+from drillyard.model.drill_expectations import OPEN_INCIDENT_COST, EventCriteria, Requirement, TrueCause
 from drillyard.model.state import keys
 
 HANDOVER_S = 60  # the first minute of a shift provides some history, and events that are handed over begin in it
@@ -28,6 +28,7 @@ DOWN, IMPAIRED = "a store is down", "a store is slow or down, and cannot be repa
 PD_SERVES = "PD answers promptly"  # shared by all events but those that disrupt PD
 LEADER_TRANSFERS = "PD moves region leaders"
 PD_LEADER = "the first PD leader still leads"
+WRONG_PD_SETTING = TrueCause(("bad-config", BAD_SCHEDULING), PD_MEMBERS)  # all members share PD's settings
 
 
 class DoesNotFit(Exception):

@@ -10,6 +10,7 @@ from drillyard.drills.rulesets.shift.events.parts import (
     PD_LEADER,
     PD_SERVES,
     PREPARE_S,
+    WRONG_PD_SETTING,
     Claim,
     ShiftEvent,
     Slot,
@@ -38,7 +39,7 @@ def _move_leadership(slot: Slot, criteria: EventCriteria, fault: PlannedFault, *
             phase(slot.at - PREPARE_S, step("pd-send", method="POST", path=f"/members/name/{leader}", body=body))
         )
         warning = f"First lower {leader}'s leader priority, which `GET /members` shows, or the leadership comes back."
-        criteria = replace(criteria, explanation=f"{criteria.explanation} {warning}")
+        criteria = replace(criteria, also_true=WRONG_PD_SETTING, explanation=f"{criteria.explanation} {warning}")
     claims = Claim("PD", slot.at - LAG_S, healed_at), Claim(PD_LEADER, slot.at - LAG_S)
     return ShiftEvent(criteria, claims, tuple(phases), complications=(complication,))
 

@@ -21,6 +21,7 @@ from drillyard.drills.rulesets.shift.events.parts import (
     PD_LEADER,
     PD_SERVES,
     PREPARE_S,
+    WRONG_PD_SETTING,
     Claim,
     DoesNotFit,
     ShiftEvent,
@@ -197,7 +198,7 @@ def decommission(slot: Slot) -> ShiftEvent:
     elif complication := slot.draw_complication(LIMITS_LOW):
         phases = [phase(slot.at - PREPARE_S, step("set-store-limit", rate=1, kind="add-peer"))]
         explanation = "Delete the store in PD. A colleague has lowered the store limits, so put them back to 15."
-        criteria = replace(criteria, explanation=explanation)
+        criteria = replace(criteria, also_true=WRONG_PD_SETTING, explanation=explanation)
     claims = Claim(store, slot.at), Claim(zone, slot.at, due_s), Claim("moves", slot.at, due_s)
     text = slot.chance.choice(_DECOMMISSION).format(machine, format_clock(due_s))
     message = _request(slot.at, text, "decommission", (machine,), due_s=due_s)

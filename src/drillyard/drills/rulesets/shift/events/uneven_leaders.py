@@ -9,6 +9,7 @@ from drillyard.drills.rulesets.shift.events import wording
 from drillyard.drills.rulesets.shift.events.parts import (
     LEADER_LIMIT,
     LEADER_TRANSFERS,
+    WRONG_PD_SETTING,
     Claim,
     ShiftEvent,
     Slot,
@@ -38,6 +39,7 @@ def _skewed(slot: Slot, title: str, restored: dict[str, str], repair: str, *step
         starts_s=slot.at,
         due_s=slot.due_s,
         cause=TrueCause((BAD_SCHEDULING, "bad-config"), (store,)),
+        also_true=WRONG_PD_SETTING,
         goal=restored,
         requirements=(slot.by_deadline(slot.due_s, "The change to PD's scheduling was not undone", restored),),
         allowed=AllowedChanges(may_stay=tuple(restored)),
