@@ -1,5 +1,6 @@
 """The operator's view rewords logs and errors, and the diagnosis still recognises their causes."""
 
+import re
 from pathlib import Path
 
 import pytest
@@ -14,6 +15,7 @@ from drillyard.operations.operator_view.responses import mask_error, mask_value
 from tests.support.giveaways import find_giveaways
 
 HOME = Path("/home/ann/cluster")
+REAL_LOGS = Path(__file__).parents[1] / "health" / "real_logs"
 FATAL = '[2026/01/05 09:00:00.500 +00:00] [FATAL] [member.py:404] ["{}"] [fix="set --data-dir to an empty directory"]'
 TRACEBACK = ["Traceback (most recent call last):", '  File "server.py", line 1', "TypeError: no"]
 
@@ -75,6 +77,77 @@ def test_a_crash_has_no_traceback(role):
     [shown] = mask_log(lines, member, HOME)
     assert find_giveaways({"logs": shown}, HOME) == []
     assert diagnose_exit(ExitedMember(member, (shown,))).name == "crashed"
+
+
+@pytest.mark.parametrize(
+    ("role", "level", "event", "recorded"),
+    [
+        (
+            Role.TIKV,
+            "ERROR",
+            '["store heartbeat failed"] [err="DEADLINE_EXCEEDED: Deadline Exceeded"]',
+            '["store heartbeat failed"]',
+        ),
+        (
+            Role.TIKV,
+            "ERROR",
+            '["connection aborted"] [addr=127.0.0.1:20162] [receiver_err="UNAVAILABLE: connection lost"] '
+            '[sink_error="UNAVAILABLE: connection lost"]',
+            '["connection aborted"]',
+        ),
+        (
+            Role.TIKV,
+            "INFO",
+            '["check leader failed"] [to_store=4] [error="UNAVAILABLE: failed to connect to all addresses"]',
+            '["check leader failed"]',
+        ),
+        (Role.PD, "FATAL", '["cannot listen on 127.0.0.1:2384: Address already in use"]', '["run server failed"]'),
+    ],
+)
+def test_a_line_reads_as_a_real_server_wrote_it(role, level, event, recorded):
+    line = f"[2026/01/05 09:00:00.500 +00:00] [{level}] [member.py:1] {event}"
+    [shown] = mask_log([line], exited(role, 1), HOME)
+    real = next(one for one in (REAL_LOGS / f"{role.value}.txt").read_text().splitlines() if recorded in one)
+    shown, real = (re.sub(r"^\[.*?\] | \[(thread_id|stack)=.*", "", one) for one in (shown, real))
+    assert shown.startswith(real)  # the recorded lines are truncated
+
+
+@pytest.mark.parametrize(
+    ("role", "event", "expected"),
+    [
+        (
+            Role.TIKV,
+            '["using config"] [data_dir="/my data"] [pd=a:1,b:2] [pid=7]',
+            r'[common.rs:117] ["using config"] [config="{\"storage\":{\"data-dir\":\"/my data\"},'
+            r'\"pd\":{\"endpoints\":[\"a:1\",\"b:2\"]}}"]',
+        ),
+        (
+            Role.TIKV,
+            '["snapshot sent"] [region_id=6] [to_peer_id=16]',
+            '[snap.rs:584] ["sent snapshot"] [region_id=6] [thread_id=',
+        ),
+        (Role.TIKV, '["http://a:1 no longer belongs to cluster 1, it is in 2"]', '[lib.rs:477] ["http://a:1 no'),
+        (
+            Role.PD,
+            '["PD config"] [name=pd0] [initial_cluster="pd0=http://a:1"] [data_dir=/data]',
+            r'[config="{\"name\":\"pd0\",\"data-dir\":\"/data\",\"initial-cluster\":\"pd0=http://a:1\"}"]',
+        ),
+        (
+            Role.PD,
+            '["store is up"] [store_id=2] [store_address=a:1]',
+            '[cluster.go:1658] ["store has changed to serving"] [store-id=2] [store-address=a:1]',
+        ),
+        (
+            Role.PD,
+            '["adding a member"] [name=pd3] [member_id=255] [peer_urls=http://a:1]',
+            '[cluster.go:395] ["added member"] [added-peer-id=ff] [added-peer-peer-urls="[http://a:1]"]',
+        ),
+        (Role.PD, '["6496a59312cf6fed became leader at term 2"]', '[raft.go:771] ["6496a59312cf6fed became'),
+    ],
+)
+def test_a_routine_line_has_the_real_location_and_fields(role, event, expected):
+    [shown] = mask_log([f"[2026/01/05 09:00:00.500 +00:00] [INFO] [member.py:1] {event}"], exited(role, 1), HOME)
+    assert expected in shown
 
 
 def test_a_real_servers_lines_keep_their_words():

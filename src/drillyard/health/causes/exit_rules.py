@@ -189,7 +189,7 @@ EXIT_RULES: tuple[ExitRule, ...] = (
         "A member rejects its configuration.",
         r"invalid configuration: .*|invalid auto generated configuration file.*|^toml: .*|^Near line \d+ .*"
         r"|failed to validate (?:raftstore )?config(?!: invalid configuration).*"
-        r"|unable to switch `storage.api_version`.*"
+        r"|unable to switch `storage.api_version`.*|^Config contains undefined item: .*"
         r"|unknown configuration options: .*|critical config check failed: .*|-server: \S+\.toml: (?P<found>.*)",
         "{member} rejected its configuration: {found}",
         DATA_UNCHANGED,
