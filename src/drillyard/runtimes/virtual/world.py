@@ -31,7 +31,8 @@ from drillyard.system.waiting import run_shielded
 
 T = TypeVar("T")
 
-FIRST_PID = 5_000_001  # higher than any real PID
+FIRST_PID = 1_200_000  # valid on Linux, but so high that a real process is unlikely to have the same PID
+FIRST_HOST_NUMBER = 5_000_001  # part of every host's seed, so a change alters all simulations
 PID_SPACING = 997  # so that an operator cannot guess a PID
 SLICE_TURNS = 500  # virtual loop turns to run before yielding to the real loop
 LOCK_FILE = "world.lock"
@@ -66,7 +67,7 @@ class VirtualWorld:
         self._real_loop = asyncio.get_running_loop()
         self._schedule = VirtualScheduler()
         self._network = VirtualNetwork()
-        self._numbers = count(FIRST_PID)
+        self._numbers = count(FIRST_HOST_NUMBER)
         self._client = self._new_host(f"{SUBNET}1")
         self._client.set_exception_handler(lambda _, context: self._real_loop.call_exception_handler(context))
         self._slice: asyncio.Handle | None = None
@@ -75,7 +76,7 @@ class VirtualWorld:
     def _new_host(self, name: str) -> VirtualHost:
         number = next(self._numbers)
         seed = f"{self._seed} {number}"
-        pid = FIRST_PID + (number - FIRST_PID) * PID_SPACING + zlib.crc32(seed.encode()) % PID_SPACING
+        pid = FIRST_PID + (number - FIRST_HOST_NUMBER) * PID_SPACING + zlib.crc32(seed.encode()) % PID_SPACING
         environment = VirtualEnvironment(self._schedule, pid, seed, self._hidden_files)
         return VirtualHost(self._schedule, environment, name, self._network)  # type: ignore[abstract]  # no pipes or files
 
