@@ -10,6 +10,7 @@ from drillyard.health.metric_scrapes import metric_values
 from tests.support.giveaways import find_giveaways, read_everything
 
 pytestmark = pytest.mark.timeout(600)
+LINUX_PID_LIMIT = 1 << 22
 DRILL = """
 format = 2
 title = "Members break"
@@ -142,6 +143,8 @@ def test_the_emulators_settings_are_unknown_settings_to_an_operator(tmp_path):
         assert await value_of(session, "config-file", member="tikv1") == before | {"emulator.memory-limit": "a lot"}
         await value_of(session, "restart", member="tikv1")
         await asyncio.sleep(3)
+        [listener] = (await value_of(session, "host", member="tikv1"))["listeners"]
+        assert listener["pid"] < LINUX_PID_LIMIT
         assert await metric_of(session, "tikv1", "tikv_server_memory_quota_bytes") == 5 << 30
         await value_of(session, "undo", number=edit.request.number)
         assert await value_of(session, "config-file", member="tikv1") == before
@@ -192,6 +195,19 @@ steps = [{ wait_s = 1 }]
     play(tmp_path, DRILL.replace("tikv = 5", "tikv = 3") + faults, steps)
 
 
+HOST_DOWN = 'faults = [{ kind = "host-down", target = "tikv1", noise = true }]\nsteps = [{ wait_s = 1 }]'
+
+
+def test_actions_on_a_host_that_is_down_time_out_on_real_processes_too(tmp_path):
+    async def steps(session):
+        began = session.clock()
+        results = [await session.act(action, member="tikv1", match="tikv") for action in ("metrics", "store-config")]
+        assert session.clock() - began > 2
+        assert all(result.why.endswith("connection timed out") for result in results)
+
+    play(tmp_path, DRILL.replace("tikv = 5", "tikv = 3") + HOST_DOWN, steps, "local")
+
+
 def test_a_host_that_is_down_times_out_for_everyone(tmp_path):
     async def steps(session):
         await asyncio.sleep(15)
@@ -205,8 +221,7 @@ def test_a_host_that_is_down_times_out_for_everyone(tmp_path):
         assert "refused" not in seen
         assert "reset" not in seen
 
-    fault = 'faults = [{ kind = "host-down", target = "tikv1", noise = true }]\nsteps = [{ wait_s = 1 }]'
-    play(tmp_path, DRILL.replace("tikv = 5", 'tikv = 3\nleader = "tikv1"') + fault, steps)
+    play(tmp_path, DRILL.replace("tikv = 5", 'tikv = 3\nleader = "tikv1"') + HOST_DOWN, steps)
 
 
 RETIREMENT = """
