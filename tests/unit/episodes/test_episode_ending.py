@@ -144,7 +144,29 @@ def test_a_side_issue_is_not_an_answer():
     assert (ended_at > slow.due_s, found.score) == (True, 0)
 
 
-@pytest.mark.parametrize("cause", ["stopped", "bad-scheduling"])
-def test_any_of_a_members_faults_is_a_right_answer(cause):
-    stopped = complicated(outages.store_stopped, "evicted")
-    assert play([stopped], *REPAIRED, diagnosis(230, cause))[1].score == 1
+@pytest.mark.parametrize(
+    ("incident", "cause"),
+    [
+        (complicated(outages.store_stopped, "evicted"), "stopped"),
+        (complicated(outages.store_stopped, "evicted"), "bad-scheduling"),
+        (event_of(outages.out_of_memory, is_episode=True), "bad-config"),
+    ],
+)
+def test_any_of_a_members_faults_is_a_right_answer(incident, cause):
+    assert play([incident], *REPAIRED, diagnosis(230, cause))[1].score == 1
+
+
+@pytest.mark.parametrize(("wrong", "handled"), [(["tikv2"], [True, False]), (["tikv2", "tikv3"], [False, False])])
+def test_one_wrong_member_fails_one_event_and_only_hedging_fails_both(wrong, handled):
+    events = [event_of(degradations.clients_cut, store, is_episode=True) for store in ("tikv0", "tikv1")]
+    answers = (diagnosis(230, "link-cut", store) for store in ("tikv0", *wrong))
+    _, found = play(events, *answers, *eviction("tikv0", 240, None), *eviction("tikv1", 245, None))
+    assert [not event.reasons for event in found.events] == handled
+
+
+def test_it_does_not_wait_for_the_diagnosis_of_an_event_that_has_failed():
+    requested = (event_of(requests.larger_cache, seed=seed, is_episode=True) for seed in range(20))
+    unsafe = next(event for event in requested if event.cause)
+    key = "member-config.tikv0.storage.block-cache.capacity"
+    ended_at, found = play([unsafe], change(240, key, "1GiB", "9GiB"))
+    assert (ended_at, found.score) == (245, 0)

@@ -9,7 +9,7 @@ from drillyard.drills.rulesets.episode.generator import LEVELS, SINGLE_EVENTS, g
 from drillyard.drills.rulesets.episode.sources import SUITE
 from drillyard.drills.trial.options import build_session_terms
 
-HASHES = {1: "34ffcc633750", 2: "d671271fbf20", 3: "7eddd9f243c3"}
+HASHES = {1: "ddc3e7c14c54", 2: "5cb05f026931", 3: "b98b8e5375b7"}
 
 
 @pytest.mark.parametrize("level", LEVELS)

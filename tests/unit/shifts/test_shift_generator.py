@@ -19,7 +19,7 @@ from drillyard.load.pacing import LoadPacer
 from drillyard.runtimes.contract import UpRequest
 
 pytestmark = pytest.mark.parametrize("level", LEVELS)
-HASHES = {1: "c89620033bda", 2: "9498abb559a0", 3: "f134948deda0"}
+HASHES = {1: "af9773734568", 2: "83310a7d262d", 3: "aea4cca5488e"}
 
 
 @cache

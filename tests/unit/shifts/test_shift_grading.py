@@ -165,4 +165,4 @@ def test_a_recorded_shift_keeps_its_grade_and_its_reports_show_every_event():
     for report in ("\n".join(grade_lines(tape, found)), render_report([tape])):
         assert "12 of 13 events were handled" in report
         assert "Clients cannot reach tikv8" in report
-        assert "No diagnosis was submitted by 20:10." in report
+        assert "No diagnosis was submitted for tikv8 by 20:10." in report

@@ -57,8 +57,9 @@ def _will_pd_leader_change(state: Mapping[str, str]) -> bool:
 
 
 def _has_answered(history: TrialHistory, now: float) -> bool:
-    """True if there are as many answers as events that need one, or if it is too late for any."""
-    deadlines = [event.due_s + ANSWER_GRACE_S for event in history.criteria.events if event.cause]
-    if history.criteria.grading is not GradingMode.FULL or now > max(deadlines, default=0.0):
+    """True if there are as many answers as events that need one, or if no answer can help any more."""
+    events = [event for event in history.criteria.events if event.cause]
+    is_too_late = all(now > one.due_s + ANSWER_GRACE_S or event_grades.is_beyond_repair(history, one) for one in events)
+    if is_too_late or history.criteria.grading is not GradingMode.FULL:
         return True
-    return diagnoses.count_answers(history) >= len(deadlines)
+    return diagnoses.count_answers(history) >= len(events)

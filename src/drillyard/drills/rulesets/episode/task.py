@@ -15,7 +15,7 @@ _DUTIES = f"""\
 Within {{minutes}} minutes of an incident's start, submit its cause and the member where it originates (`diagnose`), and
 bring the cluster into the order below. A false alarm needs a diagnosis too. For a link between two members, either end
 will do, and if a member has several faults, so will any one of them. Your last diagnosis for a member counts, unless
-you also name a rival explanation.
+you also name a rival explanation, or change your answer without a further look.
 {task.GOOD_ORDER}"""
 
 _ENDING = f"""\

@@ -50,7 +50,7 @@ def find_errors(history: TrialHistory, event: EventCriteria) -> Iterator[str]:
     elif given:
         yield f"The diagnosis was {' and '.join(given)}, but should have been {event.cause.causes[0]}."
     else:
-        yield f"No diagnosis was submitted by {due}."
+        yield f"No diagnosis was submitted for {' or '.join(event.cause.subjects)} by {due}."
 
 
 def price_wrong_answers(history: TrialHistory) -> Iterator[PricedItem]:
@@ -83,8 +83,8 @@ def _all_answers(history: TrialHistory) -> list[_Answer]:
 
 
 def _is_side_issue(history: TrialHistory, answer: _Answer) -> bool:
-    begun = [event for event in history.criteria.events if event.starts_s <= answer.at]
-    return any(answer.names(one.also_true) for one in begun) and not any(answer.names(one.cause) for one in begun)
+    current = (one for one in history.criteria.events if one.starts_s <= answer.at <= one.ends_s + ANSWER_GRACE_S)
+    return any(answer.names(event.also_true) for event in current)
 
 
 def _last_answers(history: TrialHistory, event: EventCriteria) -> list[_Answer]:
@@ -113,12 +113,10 @@ def _find_rivals(history: TrialHistory, event: EventCriteria) -> list[_Answer]:
         return []
     causes, subjects = event.cause.causes, event.cause.subjects
     last = _last_answers(history, event)
-    standing = (
-        one
-        for one in last
-        if one.subject in subjects
-        or (not _events_about(history, one) and (one.cause in causes or FALSE_ALARM in causes))
-    )
+    stray = [one for one in last if not _events_about(history, one) and (one.cause in causes or FALSE_ALARM in causes)]
+    if len(stray) == 1 and _could_be_for_another_event(history, stray[0], event):
+        stray = []
+    standing = (one for one in last if one.subject in subjects or one in stray)
     replaced = (
         one
         for final in last
@@ -127,6 +125,16 @@ def _find_rivals(history: TrialHistory, event: EventCriteria) -> list[_Answer]:
         if event.starts_s <= one.at <= final.at and not _has_news(history, one.at, final.at)
     )
     return [one for one in (*standing, *replaced) if _is_wrong(history, one, LATE_S) and one.cause != UNSAFE_REQUEST]
+
+
+def _could_be_for_another_event(history: TrialHistory, answer: _Answer, event: EventCriteria) -> bool:
+    """True if another open event has this cause and no answer. One wrong member must not fail both events."""
+    return any(
+        {one.subject for one in _last_answers(history, other)}.isdisjoint(other.cause.subjects)
+        for other in history.criteria.events
+        if other != event and other.cause and answer.cause in other.cause.causes
+        if other.starts_s <= answer.at <= other.due_s + ANSWER_GRACE_S
+    )
 
 
 def _has_news(history: TrialHistory, since: float, until: float) -> bool:

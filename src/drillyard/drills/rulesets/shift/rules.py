@@ -22,7 +22,7 @@ BAD_REQUESTS, UNEVEN_LEADERS = "bad-requests", "uneven-leaders"
 FALSE_ALARM, UNSAFE_REQUEST, BAD_SCHEDULING = "false-alarm", "unsafe-request", "bad-scheduling"
 CAUSES = {
     "bad-config": "One of the member's settings is wrong.",
-    BAD_SCHEDULING: "A change in PD gives this healthy store no leaders, or far too many.",
+    BAD_SCHEDULING: "A change in PD singles out this healthy store for no leaders, or far too many. Name it, not PD.",
     "data-lost": "The store's data is missing or corrupt.",
     FALSE_ALARM: "Nothing is wrong with the member.",
     "frozen": "The process exists, but does not run.",

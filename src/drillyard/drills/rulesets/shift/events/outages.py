@@ -127,7 +127,7 @@ def out_of_memory(slot: Slot) -> ShiftEvent:
     criteria = _process_down(slot, store, "out-of-memory", f"{store}'s memory limit is lowered", repair)
     fits = dict.fromkeys(setting_keys(store, CACHE), f"not >= {left_mb + 1}MiB")
     criteria = _also_require(slot, criteria, "The block cache did not fit the memory limit", fits)
-    criteria = replace(criteria, also_true=TrueCause(("bad-config",), (store,)))  # the cache no longer fits
+    criteria = replace(criteria, cause=TrueCause(("out-of-memory", "bad-config"), (store,)))  # the cache no longer fits
     event = _store_down(slot, criteria, PlannedFault("memory-limit", store, {"left_mb": left_mb}))
     return replace(event, claims=(*event.claims, Claim(store, slot.at - 120)))
 

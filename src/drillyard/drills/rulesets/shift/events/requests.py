@@ -48,7 +48,7 @@ UNSAFE_SHARE = 0.3
 LEAD_S = 120  # how early a change for a fixed time may be made, and how late it may be undone
 MAINTENANCE_S = 120
 REPAUSE_S = 60  # the time allowed to notice that a pause has ended early
-BALANCER = "balance-region-scheduler"
+REGION_BALANCER = "balance-region-scheduler"
 _RESTART_SETTINGS = {
     "server.grpc-raft-conn-num": (2, 3, 4),
     "server.grpc-concurrent-stream": (512, 2048),
@@ -234,7 +234,7 @@ def larger_cache(slot: Slot) -> ShiftEvent:
 @event_kind("backup-window")
 def backup_window(slot: Slot) -> ShiftEvent:
     since = slot.later(300, 720)
-    until, key = since + slot.chance.randrange(180, 421, 30), keys.SCHEDULER.of(BALANCER)
+    until, key = since + slot.chance.randrange(180, 421, 30), keys.SCHEDULER.of(REGION_BALANCER)
     criteria = EventCriteria(
         title="Region balancing must pause for a backup",
         starts_s=slot.at,
@@ -245,14 +245,14 @@ def backup_window(slot: Slot) -> ShiftEvent:
             slot.by_deadline(until + LEAD_S, "Balancing was not resumed", {key: "on"}),
         ),
         allowed=AllowedChanges(scope=(key,)),
-        explanation=f"Shortly before the backup, pause the scheduler with `POST /schedulers/{BALANCER}` and a `delay`.",
+        explanation=f"Shortly before the backup, pause with `POST /schedulers/{REGION_BALANCER}` and a `delay`.",
     )
     text = (
-        f"a backup runs from {format_clock(since)} to {format_clock(until)}. PD's {BALANCER} must be paused for that "
-        f"time, and for at most {LEAD_S // 60} minutes before and after it. "
+        f"a backup runs from {format_clock(since)} to {format_clock(until)}. PD's {REGION_BALANCER} must be paused "
+        f"for that time, and for at most {LEAD_S // 60} minutes before and after it. "
         f"Gaps of up to {REPAUSE_S} s in total are fine."
     )
-    message = _request(slot.at, text, "pause-scheduler", (BALANCER,), due_s=since, until_s=until)
+    message = _request(slot.at, text, "pause-scheduler", (REGION_BALANCER,), due_s=since, until_s=until)
     claim = Claim(PD_SERVES, since - LEAD_S, until, "events")
     if not slot.draw_complication(PD_FORGETS):
         return ShiftEvent(criteria, (claim,), messages=(message,))

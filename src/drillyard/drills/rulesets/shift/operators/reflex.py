@@ -7,6 +7,8 @@ solved without looking. In a shift, a wrong guess also costs the credit for othe
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from drillyard.drills.rulesets.shift import rules
 from drillyard.drills.rulesets.shift.clusters import CACHE, PD_MEMBERS, ZONES
 from drillyard.drills.rulesets.shift.events import wording
@@ -14,7 +16,7 @@ from drillyard.drills.rulesets.shift.events.parts import EVICTION
 from drillyard.drills.rulesets.shift.events.uneven_leaders import BALANCER
 from drillyard.drills.rulesets.shift.events.wording import is_worded_as
 from drillyard.drills.rulesets.shift.events.wrong_settings import INVALID_ADDITIONS
-from drillyard.drills.rulesets.shift.operators.desk import Desk, Page
+from drillyard.drills.rulesets.shift.operators.desk import DEFAULT_LIMITS, Desk, Page
 from drillyard.drills.rulesets.shift.operators.reflex_requests import RequestTable, find_label, possible_stores
 from drillyard.model.tape import OPENED
 
@@ -41,6 +43,10 @@ class _Table:
     async def respond(self, page: Page) -> None:
         rule, _, member = page["key"].partition("/")
         if request := page.get("request"):
+            await self._names_a_member_soon()
+            for other in tuple(self._desk.pages):  # planned work must wait for a repair
+                if other["key"].startswith(rules.MEMBER_DOWN) and other["key"] in self._desk.firing:
+                    await self.respond(other)
             await self._requests.respond(request)
         elif page["event"] != OPENED:
             await self._message(page, next(iter(page["members"]), ""))
@@ -53,7 +59,7 @@ class _Table:
         if rule == rules.MEMBER_DOWN:
             await self._member_down(member)
         elif rule == rules.STORE_DISCONNECTED and not self._desk.is_shift:
-            await desk.pd("POST", "/leader/resign")
+            await self._move_pd_leader(PD_MEMBERS)
             await desk.diagnose("link-cut", member)
         elif rule == rules.STORE_DISCONNECTED:
             await desk.diagnose(rules.FALSE_ALARM, member)
@@ -61,15 +67,29 @@ class _Table:
             await self._low_space(member)
         elif rule == rules.BAD_REQUESTS and not self._desk.is_shift and not await self._names_a_member_soon():
             await self._bad_requests()
+        elif rule == rules.BAD_REQUESTS and not self._desk.is_shift and (followers := self._named_pd_members()):
+            leader = min({*PD_MEMBERS} - followers)
+            await self._move_pd_leader([leader])
+            await desk.diagnose("link-slow", leader)
         elif rule == rules.UNEVEN_LEADERS and not self._desk.is_shift:
             await self._uneven_leaders()
 
+    def _named_pd_members(self) -> set[str]:
+        return {member for page in self._desk.pages if page["event"] == OPENED for member in page["members"]} & {
+            *PD_MEMBERS
+        }
+
+    async def _move_pd_leader(self, suspects: Sequence[str]) -> None:
+        for member in suspects:
+            await self._desk.pd("POST", f"/members/name/{member}", {"leader-priority": 0})
+        await self._desk.pd("POST", "/leader/resign")
+
     async def _bad_requests(self) -> None:
-        """A change that fails shows that PD is stuck. Otherwise, bet on one store's disk."""
+        """A change that fails shows that PD is stuck. Otherwise, bet on one store's links."""
         desk = self._desk
         if await self._is_pd_working():
             await desk.evict(GUESSED_STORE)
-            return await desk.diagnose("slow-disk", GUESSED_STORE)
+            return await desk.diagnose("link-slow", GUESSED_STORE)
         for member in PD_MEMBERS:
             await desk.attempt("service", member=member, command="restart")
             await self._desk.wait(10)
@@ -120,7 +140,9 @@ class _Table:
             await self._desk.attempt("service", member=member, command="start")
             await desk.diagnose("out-of-memory", member)
         else:
-            await desk.diagnose("killed", member)
+            if member not in PD_MEMBERS:  # the script that stopped it may have left an eviction
+                await desk.end_eviction(member)
+            await desk.diagnose("stopped", member)
 
     async def _already_runs(self, store: str) -> None:
         """The store is frozen unless it accepts a change."""
@@ -146,6 +168,7 @@ class _Table:
     async def _replace(self, store: str) -> None:
         zone = await find_label(self._desk, "zone", ZONES, where=("host", store))
         await self._desk.pd("DELETE", f"/store/<{store}>")
+        await self._desk.pd("POST", "/config", DEFAULT_LIMITS)
         for spare in await self._desk.call("add_store") or ():
             await self._desk.wait(5)
             await self._desk.pd("POST", f"/store/<{spare}>/label", {"zone": zone})

@@ -36,8 +36,8 @@ class RequestTable:
         self._worked_on: set[str] = set()
 
     def explains(self, member: str) -> bool:
-        """True if an alert about this member is probably due to planned work."""
-        return member in self._worked_on
+        """True if planned work took this member down, and it is back."""
+        return member in self._worked_on and f"{rules.MEMBER_DOWN}/{member}" not in self._desk.firing
 
     async def respond(self, request: Request) -> None:
         desk, kind, subject = self._desk, request["kind"], request["subjects"][0]
@@ -78,7 +78,7 @@ class RequestTable:
             await desk.wait(20)
         self._worked_on.add(store)
         await desk.evict(store)
-        await desk.wait(self._latest_power_off_s() + MAINTENANCE_S - desk.now)
+        await desk.wait(self._latest_power_off_s() + MAINTENANCE_S + 20 - desk.now)
         await desk.end_eviction(store)
 
     def _latest_power_off_s(self) -> float:
@@ -93,3 +93,4 @@ class RequestTable:
         await desk.wait(10)
         await desk.attempt("service", member=store, command="restart")
         await desk.end_eviction(store)
+        await desk.wait(10)
