@@ -64,9 +64,14 @@ def call_model(model, messages, tools):
     sys.exit(PROVIDER_UNAVAILABLE)
 
 
+def read_pages():
+    value = call_session("tools/pages", b'{"after": 0, "wait_s": 20}')["value"]
+    return value["result"] if isinstance(value, dict) else value  # shifts and episodes wrap each result
+
+
 def main(model):
     tools = [{"type": "function", "function": tool} for tool in call_session("tools")["tools"]]
-    while not (pages := call_session("pages?after=0")["pages"]):  # wait for an alert without spending tokens
+    while not (pages := read_pages()):  # wait for an alert without spending tokens
         pass
     messages = [
         {"role": "system", "content": os.environ["DRILLYARD_TASK"]},

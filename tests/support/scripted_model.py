@@ -31,6 +31,14 @@ def _repair_with_tools(prompt):
     yield "done", {}
 
 
+def _repair_with_plain_tools(prompt):
+    store = re.search(r"member-down/(tikv\d)", prompt)[1]
+    yield "service", {"member": store, "command": "start"}
+    yield "diagnose", {"cause": "killed", "subject": store}
+    while True:  # an episode ends by itself
+        yield "pages", {"wait_s": 60}
+
+
 def _repair_with_curl(prompt):
     """Use only what the task says about reaching the session."""
     base = re.search(r'curl [^"]*"(\S+)help', prompt)[1]
@@ -50,8 +58,9 @@ def _repair_with_docker(prompt):
 def _next_step(request, results):
     """Return the model's text, and its tool call as (name, arguments), which is None when it has finished."""
     tools = [tool.get("function", tool).get("name") for tool in request.get("tools", ())]
-    script = (
-        _repair_with_curl if tools == ["bash"] else _repair_with_docker if tools == ["shell"] else _repair_with_tools
+    scripts = {"bash": _repair_with_curl, "shell": _repair_with_docker}
+    script = scripts.get(
+        " ".join(map(str, tools)), _repair_with_plain_tools if "pd_api" in tools else _repair_with_tools
     )
     steps = script(json.dumps(request))
     try:

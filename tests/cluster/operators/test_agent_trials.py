@@ -11,8 +11,9 @@ import pytest
 from drillyard import Yard
 from drillyard.drills.operator_output import read_operator_output
 from drillyard.drills.report_file import write_report
-from drillyard.model.tape import ActionEvent, ResolutionEvent, events_of_type
+from drillyard.model.tape import ActionEvent, CrashEvent, ResolutionEvent, events_of_type
 from tests.support.campaign_runs import CampaignCommand
+from tests.support.episode_seeds import killed_store
 from tests.support.html_page import Page
 from tests.support.program_run import EXAMPLES
 from tests.support.scripted_model import serve_model
@@ -107,12 +108,25 @@ def test_usage_is_counted_in_output_that_is_not_kept(run_program):
     assert (end.input_tokens, end.cost) == (200_000, 2.0)
 
 
+def use_model(monkeypatch, url):
+    for name, value in {"OPENAI_BASE_URL": f"{url}/v1", "OPENAI_API_KEY": "none", "no_proxy": "127.0.0.1"}.items():
+        monkeypatch.setenv(name, value)
+
+
+def test_the_example_agent_passes_an_episode(tmp_path, monkeypatch):
+    seed, _ = killed_store()
+    with serve_model() as url:
+        use_model(monkeypatch, url)
+        trial = asyncio.run(Yard(tmp_path).drill("episode-1", AGENT, seed=seed, runtime="virtual"))
+    assert (trial.grade.result, trial.grade.reasons) == ("passed", ())
+    assert not events_of_type(trial.events, CrashEvent)
+
+
 @pytest.mark.timeout(600)
 def test_a_campaign_recovers_from_rate_limiting(tmp_path, monkeypatch):
     failures = repeat("429")
     with serve_model(lambda: next(failures)) as url:
-        for name, value in {"OPENAI_BASE_URL": f"{url}/v1", "OPENAI_API_KEY": "none", "no_proxy": "127.0.0.1"}.items():
-            monkeypatch.setenv(name, value)
+        use_model(monkeypatch, url)
         with CampaignCommand(tmp_path, options=("--jobs", "1")) as campaign:
             campaign.write(drills=["store-lost"], operators=[AGENT, "rules"], trials=2)
             assert campaign.begin("disturbed").wait(240) == 3

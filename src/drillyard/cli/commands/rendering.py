@@ -182,7 +182,7 @@ def render_agent(example: str) -> int:
 
     on-call, the default, starts any member that has exited. llm lets a language model behind an OpenAI-compatible API
     handle the incident. Both use only the standard library. To grade one, pass --operator 'exec:python3 agent.py' to
-    `drill run`; llm also needs a model's name after the file's.
+    `drill run`; llm also needs a model's name after the file's. Only llm works in shifts and episodes.
     """
     from drillyard.operators.examples import read_example_agent
 
