@@ -63,6 +63,15 @@ def test_a_drill_that_damages_database_files_has_the_same_tape_outside_the_campa
     assert "the same grade and the same events" in replayed.out
 
 
+def test_a_campaign_runs_every_level_of_a_generated_suite(campaign):
+    campaign.write(suite="episodes", operators=["expert"], seed=1_000_000)
+    campaign.run("out")
+    report = campaign.report("out")
+    assert [(one["drill"], one["seed"]) for one in report["trials"]] == [(f"episode-{n}", 1_000_000) for n in (1, 2, 3)]
+    assert report["operators"][0]["mean_score"] > 0.85
+    assert "median time" not in campaign.log
+
+
 @pytest.mark.long
 @pytest.mark.timeout(2 * HOURS_S)
 def test_resumed_oncall_campaign_matches_an_uninterrupted_run(campaign):

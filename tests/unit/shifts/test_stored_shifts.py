@@ -9,7 +9,9 @@ import pytest
 from drillyard.drills import catalogue
 from drillyard.drills.grading import GradeResult, grade
 from drillyard.drills.reports.html_report import render_report
+from drillyard.drills.reports.statistics import GroupKey
 from drillyard.drills.reports.text_report import grade_lines
+from drillyard.drills.reports.text_summary import summary_table_lines
 from drillyard.drills.trial.tape_file import parse
 from drillyard.model.tape import POSTED, AlertEvent, EndEvent, events_of_type
 from tools.shifts.tapes import CURRENT, SAMPLES, SUFFIX, TAPES, read_grades, summarise
@@ -49,3 +51,11 @@ def test_a_shift_that_broke_off_is_reported_with_the_reason(name, result):
     assert (found.result, found.events) == (result, ())
     for report in ("\n".join(grade_lines(tape, found)), render_report([tape])):
         assert "the load stopped" in report
+
+
+def test_a_summary_has_no_milestones_for_trials_that_are_graded_by_event():
+    tape = tape_of("episode-3-expert")
+    heading, *rest = summary_table_lines([(GroupKey("episode-3"), grade(tape))])
+    assert heading.split()[-2:] == ["score", "void"]
+    assert not any("median" in line for line in rest)
+    assert ">never<" not in render_report([tape, tape])

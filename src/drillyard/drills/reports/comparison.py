@@ -7,7 +7,6 @@ from collections.abc import Iterator, Sequence
 from drillyard.drills.grading import GradeResult
 from drillyard.drills.reports.plots import Axis, plot_row
 from drillyard.drills.reports.statistics import (
-    OWN_DETECTION,
     Campaign,
     GroupKey,
     MilestoneTimes,
@@ -155,14 +154,14 @@ def _render_drill(trials: Trials, drill: str) -> Html:
         rows = [
             cell
             for clock, name in MILESTONE_LABELS.items()
-            if clock != OWN_DETECTION or one.times[clock].known
+            if clock in one.shown_milestones
             for cell in _render_time_distribution(axis, name, one.times[clock])
         ]
         parts += [
             el("h3", f"{operator} on {drill}", id=_anchor(trials, operator, drill)),
             el("p", format_pass_rate(one) + format_void_suffix(one)),
             el("p", "; ".join(f"{name}: {value}" for name, value in score_rows(one).items() if value)),
-            el("div", *rows, axis.draw_scale(), class_="run"),
+            *([el("div", *rows, axis.draw_scale(), class_="run")] if rows else []),
             *map(_render_trial, groups[operator]),
         ]
     return el("details", el("summary", drill), *parts, class_="drill")

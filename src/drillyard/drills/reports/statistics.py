@@ -4,7 +4,7 @@
   unavailable. Nothing can verify that claim, so they count as failed with a score of 0. A comparison has a verdict
   only if it would hold whatever their reruns score.
 - A milestone that a trial never reached counts as taking infinitely long. The median is therefore undefined if at
-  least half of the trials never reached the milestone.
+  least half of the trials never reached the milestone. Trials that are graded event by event have no milestones.
 - Trials of the same drill are correlated, so the intervals of pass rates and scores treat them as one group.
 - Medians use a distribution-free interval based on order statistics, which needs at least six trials.
 """
@@ -139,6 +139,11 @@ class Campaign:
     groups: Mapping[GroupKey, Sequence[Grade]]  # the counted trials
 
     @property
+    def shown_milestones(self) -> list[str]:
+        """The milestones that apply to at least one counted trial."""
+        return [name for name, one in self.times.items() if one.known or (one.never and name != OWN_DETECTION)]
+
+    @property
     def unavailable(self) -> int:
         return sum(one.is_unavailable for group in self.groups.values() for one in group)
 
@@ -202,10 +207,9 @@ def summarise_grades(trials: Sequence[tuple[GroupKey, Grade]]) -> Campaign:
     groups = group_values((key, grade) for key, grade in trials if not is_excluded(grade))
     counted = [grade for group in groups.values() for grade in group]
     passed = sum(one.result is GradeResult.PASSED for one in counted)
-    times = {
-        name: _collect_times([one.clocks.since_effect(get(one.clocks)) for one in counted])
-        for name, get in CLOCKS.items()
-    }
+    graded_by_event = {key.drill for key, grade in trials if grade.events}
+    timed = [grade.clocks for key, group in groups.items() if key.drill not in graded_by_event for grade in group]
+    times = {name: _collect_times([one.since_effect(get(one)) for one in timed]) for name, get in CLOCKS.items()}
     void = sum(grade.result is GradeResult.VOID for _, grade in trials)
     return Campaign(passed, len(counted), void, times, groups)
 

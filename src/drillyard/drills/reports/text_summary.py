@@ -35,7 +35,7 @@ _MILESTONE_COLUMNS = {
 def summary_table_lines(trials: Sequence[tuple[GroupKey, Grade]]) -> Iterator[str]:
     """Yield a table with a row per drill and a total row. Times are not aggregated across drills."""
     drills, total = summarise_by_drill(trials), summarise_grades(trials)
-    clocks = [clock for clock in _MILESTONE_COLUMNS if clock != OWN_DETECTION or total.times[clock].known]
+    clocks = [clock for clock in _MILESTONE_COLUMNS if clock in total.shown_milestones]
     rows = [
         [
             "drill",
@@ -61,7 +61,8 @@ def summary_table_lines(trials: Sequence[tuple[GroupKey, Grade]]) -> Iterator[st
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     for row in rows:
         yield "  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip()
-    yield "Times are medians from the start of the incident. Trials that never reached a milestone rank last."
+    if clocks:
+        yield "Times are medians from the start of the incident. Trials that never reached a milestone rank last."
     yield from (f"{name}: {value}" for name, value in score_rows(total).items() if value)
 
 
@@ -124,7 +125,7 @@ def format_rate_interval(found: Campaign) -> str:
 
 def format_median(times: MilestoneTimes) -> str:
     if not times.known:
-        return "never"
+        return "never" if times.never else ""
     reached = f"{len(times.known)} of {len(times.known) + times.never} trials"
     if times.median is None:
         return f"in only {reached}"
