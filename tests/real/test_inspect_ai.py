@@ -202,12 +202,14 @@ def test_an_unknown_drill_is_refused(user: User) -> None:
     assert not user.home.exists()
 
 
-def test_a_shift_has_its_own_tools_and_reports_its_score(user: User) -> None:
-    log = user.log_of("inspect", "eval", "drillyard/shifts", "-T", "level=1", "-T", "trials=1", *OPTIONS)
+@pytest.mark.parametrize(("suite", "level"), [("shifts", 1), ("episodes", 2)])
+def test_a_generated_suite_has_its_own_tools_and_reports_its_score(user: User, suite: str, level: int) -> None:
+    log = user.log_of("inspect", "eval", f"drillyard/{suite}", "-T", f"level={level}", "-T", "trials=1", *OPTIONS)
 
     (sample,) = log["samples"]
     score = sample["scores"]["grade"]
     assert score["value"] == grade_tape(Path(score["metadata"]["tape"])).grade.score == 0
     assert score["metadata"]["seed"] == 1_000_000
+    assert sample["metadata"]["group"] == sample["id"]  # with one group per level, the standard error would be 0
     given = next(event["tools"] for event in sample["events"] if event["event"] == "model")
     assert {one["name"]: one["parameters"] for one in given} == {one.name: one.schema for one in shift_tools.TOOLS}

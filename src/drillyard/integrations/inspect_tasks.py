@@ -58,6 +58,7 @@ SHIFTS, EPISODES = catalogue.GENERATED_SUITES["shifts"], catalogue.GENERATED_SUI
 MAX_IDLE = 3  # stop after this many consecutive replies without a tool call
 SAMPLE = "drillyard:sample"  # key under which Inspect's store holds the sample's UUID
 DRILL_COPY = "drill_copy"  # key under which a sample's metadata holds a user's drill
+GROUP = "group"  # key under which a sample's metadata names its group of correlated samples
 CONTINUE_PROMPT = "Continue using the tools, or submit your resolution."
 
 _logger = logging.getLogger(__name__)
@@ -196,7 +197,9 @@ def _build_sample(drill: PlannedDrill, round_: int) -> Sample:
     """
     name = f"{drill.name}@{drill.hash}" if drill.text else drill.name
     copy = {DRILL_COPY: msgspec.to_builtins(drill)} if drill.text else {}
-    return Sample("You are on call.", id=f"{name}-{round_}", metadata={"drill": drill.name, "round": round_, **copy})
+    group = f"{drill.name}-{round_}" if drill.is_combined else drill.name  # as in a campaign; see `GroupKey`
+    metadata = {"drill": drill.name, "round": round_, GROUP: group, **copy}
+    return Sample("You are on call.", id=f"{name}-{round_}", metadata=metadata)
 
 
 @solver
@@ -235,7 +238,7 @@ def on_call() -> Solver:
     return solve
 
 
-@scorer(metrics=[accuracy(), stderr(cluster="drill")])
+@scorer(metrics=[accuracy(), stderr(cluster=GROUP)])
 def grade(reward: str = PASS_REWARD) -> Scorer:
     """Return a scorer that reports whether the trial passed.
 
@@ -262,7 +265,7 @@ def grade(reward: str = PASS_REWARD) -> Scorer:
     return score
 
 
-@scorer(metrics={name: [mean(), stderr(cluster="drill")] for name in METRICS})
+@scorer(metrics={name: [mean(), stderr(cluster=GROUP)] for name in METRICS})
 def details() -> Scorer:
     """Return a scorer that reports the result, the score and the three sub-scores as numbers.
 
