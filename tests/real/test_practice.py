@@ -6,6 +6,7 @@ from contextlib import ExitStack
 import pytest
 
 from drillyard.cli import exit_codes
+from tests.support.episode_seeds import killed_store
 from tests.support.shell import PATIENCE_S, Shell
 from tools.browser import browser
 from tools.dashboard_page import DashboardPage
@@ -28,9 +29,9 @@ def practise(yard):
         assert (process.returncode, errors) == (exit_codes.INTERRUPTED, "")
         assert not list(yard.home.glob("deployments/practice/data"))
 
-    def start(*words, width=1280, first_words="firing"):
+    def start(*words, width=1280, first_words="firing", seed=1):
         page = DashboardPage(stack.enter_context(browser()))
-        process = stack.enter_context(yard.begin("practice", *words, "--seed", "1", "--no-browser"))
+        process = stack.enter_context(yard.begin("practice", *words, "--seed", str(seed), "--no-browser"))
         stack.callback(stop, process)
         page.browser.load_page(process.stdout.readline().split()[-1], width)
         page.see(first_words)
@@ -112,8 +113,21 @@ def test_a_shift_shows_its_messages_takes_a_diagnosis_and_ends_on_its_events(pra
     page = practise("shift-1", first_words="The handover is at 1:00")
     page.see("There is one spare host", "aside")
     page.click("false-alarm", within="aside")
-    page.fill("Member or service", "tikv2")
+    page.fill("Member, machine or service", "tikv2")
     page.click("Submit diagnosis")
     page.see("Last answer for tikv2: false-alarm")
-    page.click("Leave early", "End the shift")
+    page.click("Leave early", "End the trial")
     page.wait("document.querySelector('iframe')?.contentDocument.body?.innerText.includes('You finished shift-1')")
+
+
+def test_an_episode_ends_by_itself_after_the_repair_and_the_diagnosis(practise):
+    seed, store = killed_store()
+    page = practise("episode-1", seed=seed, first_words=f"{store} does not respond")
+    assert "shift" not in page.browser.evaluate("document.querySelector('aside').outerHTML").lower()
+    page.click(store, within="main")
+    page.click("Start…")
+    page.confirm()
+    page.click("killed", within="aside")
+    page.fill("Member, machine or service", store)
+    page.click("Submit diagnosis")
+    assert "1 of 1 event was handled" in page.wait("document.querySelector('iframe')?.contentDocument.body?.innerText")

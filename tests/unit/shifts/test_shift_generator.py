@@ -93,5 +93,5 @@ def test_real_stores_and_time_limits_are_refused(level, tmp_path):
     shift = shifts(level)[0]
     with pytest.raises(Misuse, match="needs emulated stores"):
         build_cluster_request(shift, UpRequest(runtime="local", tikv_binary=tmp_path))
-    with pytest.raises(Misuse, match="set by its level"):
+    with pytest.raises(Misuse, match="sets its own time limit"):
         apply_trial_options(shift, None, TrialOptions(time_s=60))

@@ -13,7 +13,7 @@ import drillyard
         ("store-lost", {"dialect": "antropic"}, "did you mean anthropic"),
         ("store-lost", {"max_calls": 0}, "at least 1 call"),
         ("store-lost", {"grade": "all"}, "unknown grading mode"),
-        ("shift-1", {"time_limit_s": 60}, "set by its level"),
+        ("shift-1", {"time_limit_s": 60}, "sets its own time limit"),
     ],
 )
 def test_invalid_options_are_refused(drill, options, message):

@@ -51,7 +51,7 @@ class TrialOptions:
 def check_time_limit(drill: Drill, time_s: float | None) -> None:
     """Raise Misuse if the caller has set a time limit for a drill that cannot have one."""
     if time_s and trial_rules_for(drill.expected).has_fixed_length:
-        raise Misuse(f"the length of {drill.name} is set by its level", "leave out the time limit")
+        raise Misuse(f"{drill.name} sets its own time limit", "leave out the time limit")
 
 
 def apply_trial_options(drill: Drill, operator: Operator, options: TrialOptions) -> Drill:

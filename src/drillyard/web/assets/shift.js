@@ -1,4 +1,4 @@
-// The side panel of a shift: its clock, the pages with the newest first, and the diagnosis form.
+// The side panel of a shift or an episode: its clock, the pages with the newest first, and the diagnosis form.
 
 function shiftPanel(trial) {
   const clock = at => formatClock(Math.max(0, at - trial.shift_began_at))
@@ -6,7 +6,7 @@ function shiftPanel(trial) {
   const page = one => el('p', { class: `callout ${one.is_message ? '' : one.is_open ? 'bad' : 'good'}` },
     el('small', null, one.is_message ? `Message at ${clock(one.at)}` : `Alert at ${clock(one.at)}, ${one.is_open ? 'firing' : 'cleared'}`),
     withCode(one.text))
-  return el('aside', { 'aria-label': 'Shift' },
+  return el('aside', { 'aria-label': 'On call' },
     el('section', { class: 'alerts' },
       el('div', { class: 'titled' }, el('h2', null, 'On call'),
         el('span', { role: 'timer' }, el('b', null, clock(now())), ` of ${clock(trial.due_at)}`)),
@@ -16,7 +16,7 @@ function shiftPanel(trial) {
     el('section', null, isOpen && shiftDiagnosisForm(trial), el('p', { class: 'bad', role: 'alert' }, answer.error),
       el('details', null, el('summary', null, 'The rules'), el('pre', { class: 'block' }, trial.task)),
       isOpen && state.practice && el('details', null, el('summary', null, 'Leave early'),
-        soft('Events that are not over count as failed.'), button('End the shift', () => submit('practice', 'give-up')))))
+        soft('Events that are not over count as failed.'), button('End the trial', () => submit('practice', 'give-up')))))
 }
 
 function shiftDiagnosisForm(trial) {

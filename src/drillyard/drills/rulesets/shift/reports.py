@@ -94,7 +94,8 @@ class ShiftReporter(Reporter):
 def _describe_events(grade: Grade) -> str:
     handled, total = event_grades.count_events(grade.events, harms=0)
     harm = f" The operator also caused {format_count(len(grade.harm), 'harm')}, listed below." if grade.harm else ""
-    return f"{handled} of {format_count(total, 'event')} {'was' if handled == 1 else 'were'} handled.{harm}"
+    verb = "was" if 1 in (handled, total) else "were"
+    return f"{handled} of {format_count(total, 'event')} {verb} handled.{harm}"
 
 
 def _tone(event: EventGrade) -> str:
