@@ -117,8 +117,9 @@ def test_a_client_without_the_certificate_is_refused(hosts, tmp_path):
         assert not (campaign.folder / "out").exists()
 
 
-def test_a_worker_runs_a_shift(hosts, campaign):
-    campaign.write(drills=["shift-1"], operators=["expert"])
+@pytest.mark.parametrize("drill", ["shift-1", "episode-1"])
+def test_a_worker_runs_a_generated_drill(hosts, campaign, drill):
+    campaign.write(drills=[drill], operators=["expert"])
     hosts.scheduler()
     hosts.worker("only")
     campaign.run("out", within_s=600)

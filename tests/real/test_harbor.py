@@ -67,6 +67,7 @@ def tasks(programs: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[
         "harbor",
         DRILL,
         "shift-1",
+        "episode-1",
         f"incidents/{DRILL}.toml",
         "--image",
         image,
@@ -89,7 +90,8 @@ def tasks(programs: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[
 
 
 @pytest.mark.parametrize(
-    ("suite", "agent"), [("oncall", "oracle"), ("oncall", "nop"), ("shifts", "oracle"), ("custom", "oracle")]
+    ("suite", "agent"),
+    [("oncall", "oracle"), ("oncall", "nop"), ("shifts", "oracle"), ("episodes", "oracle"), ("custom", "oracle")],
 )
 def test_the_reward_is_the_grade(programs: Path, tasks: Path, tmp_path: Path, suite: str, agent: str) -> None:
     (task,) = tasks.glob(f"{suite}-*")
@@ -112,7 +114,7 @@ def test_the_reward_is_the_grade(programs: Path, tasks: Path, tmp_path: Path, su
     assert graded.grade.result is (GradeResult.PASSED if agent == "oracle" else GradeResult.FAILED), (
         graded.grade.reasons
     )
-    reward = graded.grade.score if suite == "shifts" else int(agent == "oracle")
+    reward = graded.grade.score if suite in catalogue.GENERATED_SUITES else int(agent == "oracle")
     assert rewards == {"reward": reward, **trial_metrics(graded.grade)}
     assert bool(graded.trial.suite) == (suite != "custom")
     assert "another container" in graded.trial.separation

@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 
 from drillyard import Environment
+from tests.support.episode_seeds import killed_store, repair_calls
 from tests.support.http_servers import ThreadingLoopbackServer
 from tests.support.openenv_server import run_server
 
@@ -195,3 +196,24 @@ def test_verifiers_reports_the_reward_and_no_reward_for_a_void_episode(tmp_path:
     assert ["tools" in prompt["observation"] for prompt in prompts[:2]] == [True, False]
     assert len(json.dumps(prompts[2])) < 1000  # the tools are not repeated
     assert "store-lost" not in json.dumps(prompts)
+
+
+def test_verifiers_reports_the_reward_of_a_generated_episode(tmp_path: Path) -> None:
+    seed, store = killed_store()
+
+    def reply(received: list[dict[str, Any]]) -> str:
+        name, arguments = repair_calls(store)[len(received) - 1]
+        return json.dumps({"tool_name": name, "arguments": arguments})
+
+    venv = install("verifiers")
+    with (
+        run_server([venv / "bin/drillyard"], tmp_path, "episode-1") as server,
+        serve_http(scripted_model(reply)) as model_url,
+    ):
+        config = guide_block("toml").replace(GUIDE_URL, server.url).replace(GUIDE_MODEL_URL, model_url)
+        (tmp_path / "drillyard.toml").write_text(config.replace("{ seed = 1 }, { seed = 2 }", f"{{ seed = {seed} }}"))
+        run_offline(venv, tmp_path, "vf-eval", "@", "drillyard.toml", "--no-rich")
+
+    (traces,) = tmp_path.glob("outputs/*/traces.jsonl")
+    graded = json.loads(traces.read_text())
+    assert (graded["ok"], graded["traces"][0]["rewards"]["openenv_reward"]["score"]) == (True, 1)

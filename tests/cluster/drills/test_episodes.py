@@ -1,21 +1,19 @@
 """`expert` handles every kind of event in an episode, with the alert that the library lists for it."""
 
 import asyncio
-from itertools import count
 
 import pytest
+from mcp import Client
 
 import drillyard
 from drillyard import Yard
 from drillyard.access import OperationContext
 from drillyard.drills.replay import replay
-from drillyard.drills.rulesets.episode.generator import SINGLE_EVENTS, generate_episode
+from drillyard.drills.rulesets.episode.generator import SINGLE_EVENTS
 from drillyard.drills.rulesets.shift.events.library import BY_ALERT
 from drillyard.model.tape import EPISODE_FORMAT, OPENED, ActionEvent, AlertEvent, events_of_type
-
-
-def first_seed_with(name):
-    return next(seed for seed in count() if generate_episode(1, seed).expected.events[0].name == name)
+from drillyard.operators.registry import create_operator
+from tests.support.episode_seeds import first_seed_with, killed_store, repair_calls
 
 
 def play(home, drill, operator, seed):
@@ -55,3 +53,29 @@ def test_an_episode_in_the_training_environment_ends_by_itself():
         steps = (env.step("pages", {"wait_s": 60}) for _ in range(4))
         assert next(step for step in steps if step.done).reward == 1
         assert env.tape.events[-1].at < 120
+
+
+def test_an_mcp_client_is_told_that_the_episode_has_ended(tmp_path):
+    seed, store = killed_store()
+
+    async def run():
+        said = asyncio.Queue()
+        operator = create_operator("mcp", seed, tmp_path, said.put_nowait)
+        trial = asyncio.create_task(Yard(tmp_path).drill("episode-1", operator, seed=seed, runtime="virtual"))
+        async with Client((await said.get()).split()[-1]) as client:
+            assert "shift" not in str([await client.list_tools(), await client.call_tool("task", {})])
+            for call in repair_calls(store):
+                if (result := await client.call_tool(*call)).is_error:
+                    break
+        assert "the trial is over" in result.content[0].text
+        return await trial
+
+    assert asyncio.run(run()).grade.score == 1
+
+
+@pytest.mark.timeout(900)
+def test_the_expert_passes_level_1_on_processes(tmp_path):
+    trial = asyncio.run(
+        Yard(tmp_path).drill("episode-1", "expert", seed=first_seed_with("port-taken"), runtime="local")
+    )
+    assert (trial.grade.result, trial.grade.reasons) == ("passed", ())

@@ -10,6 +10,7 @@ import pytest
 from websockets.sync.client import connect
 
 from drillyard import Environment
+from tests.support.episode_seeds import killed_store, repair_calls
 from tests.support.openenv_server import is_running, run_server, scratch_directories
 from tests.support.shell import CLI
 from tests.support.waiting import until
@@ -43,6 +44,14 @@ def test_an_episode_and_its_branch_equal_those_of_environment(tmp_path):
     assert seen[1]["observation"]["is_error"]
     assert "store-lost" not in json.dumps(seen)
     assert str(SEED) not in json.dumps(seen)
+
+
+def test_a_generated_episode_ends_by_itself_with_its_reward(tmp_path):
+    seed, store = killed_store()
+    with run_server(CLI, tmp_path, "episodes") as server, open_session(server) as socket:
+        ask(socket, "reset", seed=seed, drill="episode-1")
+        steps = (ask(socket, "step", tool_name=name, arguments=arguments) for name, arguments in repair_calls(store))
+        assert next(step for step in steps if step["done"])["reward"] == 1
 
 
 def test_a_lost_process_makes_the_episode_void(tmp_path):

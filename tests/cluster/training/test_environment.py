@@ -113,14 +113,14 @@ def test_arguments_of_any_type_get_a_proper_response():
                     env.reset(seed=1)
 
 
-@pytest.mark.parametrize("drill", ["port-taken", "two-at-once", "shift-1"])
+@pytest.mark.parametrize("drill", ["port-taken", "two-at-once", "shift-1", "episode-2"])
 def test_the_task_and_the_tools_do_not_reveal_the_drill(drill):
     with drillyard.Environment(drill) as env:
         tools, task = env.tools, env.reset(seed=654321)
         assert tools == env.tools
         assert not re.search(f"{drill}|654321", task)
         assert catalogue.load(drill, 654321).title not in task + json.dumps(tools)
-        if drill != "shift-1":
+        if drill not in catalogue.GENERATED_DRILLS:
             assert tools == drillyard.Environment("store-lost").tools
 
 
