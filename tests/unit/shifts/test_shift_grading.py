@@ -165,4 +165,11 @@ def test_a_recorded_shift_keeps_its_grade_and_its_reports_show_every_event():
     for report in ("\n".join(grade_lines(tape, found)), render_report([tape])):
         assert "12 of 13 events were handled" in report
         assert "Clients cannot reach tikv8" in report
-        assert "No diagnosis was submitted for tikv8 by 20:10." in report
+        assert "No diagnosis was submitted for tikv1 by 20:10." in report
+
+
+@pytest.mark.parametrize(("happened", "harms"), [(kill()[:1], 0), (REPAIRED, 1)])
+def test_unreadable_records_are_harm_unless_an_unrepaired_event_explains_them(happened, harms):
+    found = graded([KILLED], *happened, end=EndEvent(at=1800, undecided=5))
+    assert len(found.harm) == harms
+    assert sum("could not be read" in reason for reason in found.reasons) == 1

@@ -33,8 +33,7 @@ def is_over(history: TrialHistory, now: float, exited_at: float | None) -> bool:
     is_complete &= not any(_will_pd_leader_change(history.states.at(at)) for at in (now - hold_s, now))
     left_at = next((one.at for one in history.events(ResolutionEvent)), exited_at)
     if left_at is None:
-        is_tidy = all(one.done_by for one in safety.find_unfinished_work(history))  # a past call cannot be undone
-        return is_complete and is_tidy and _has_answered(history, now)
+        return is_complete and _has_answered(history, now) and _is_tidy(history)
     if is_complete or not (changes or history.events(DiagnosisEvent)):
         return True
     return now >= max(left_at, *(event.settles_s for event in events)) + (UNATTENDED_S if changes else 1.0)
@@ -47,6 +46,15 @@ def _is_complete(history: TrialHistory, event: EventCriteria) -> bool:
         return True
     moved = move_deadlines(event, end_s, history.criteria.hold_s)
     return end_s >= event.settles_s and not any(event_grades.find_unmet_requirements(history, moved))
+
+
+def _is_tidy(history: TrialHistory) -> bool:
+    """True if tidying up could not improve the grade. A violation that names a past call cannot be undone."""
+    lost = (event for event in history.criteria.events if event_grades.is_beyond_repair(history, event))
+    failed = {
+        key for event in lost for one in event_grades.find_unmet_requirements(history, event) for key in one.state
+    }
+    return all(one.done_by or one.key in failed for one in safety.find_unfinished_work(history))
 
 
 def _will_pd_leader_change(state: Mapping[str, str]) -> bool:

@@ -103,11 +103,14 @@ class ShiftGrader(Grader):
         history, end = outcome.history, outcome.end
         outages = interruptions.find_caused_outages(history) if history.criteria.prices else []
         events = event_grades.grade_events(history, {at for outage in outages for at in outage.bad_seconds})
-        harm = (*outcome.harm, *outcome.unreadable_records)
+        unreadable = outcome.unreadable_records
+        is_explained = _has_unrepaired_member(history, events)  # that event has failed already
+        harm = (*outcome.harm, *(() if is_explained else unreadable))
         charges = _compute_charges(history, events, [_price_outage(history, one) for one in outages])
         is_fatal = bool(outcome.data_errors or self.find_fatal_harm(history, is_final=True))
         answers = [f"{event.title}: {reason}" for event in events for reason in event.diagnosis_errors]
         outcomes = [f"{event.title}: {reason}" for event in events for reason in event.outcome_errors]
+        outcomes += unreadable if is_explained else ()
         reasons = (*outcome.data_errors, *harm, *outcomes, *answers)
         return Grade(
             GradeResult.FAILED if reasons else GradeResult.PASSED,
@@ -132,6 +135,13 @@ class ShiftGrader(Grader):
         pairs = zip(history.criteria.events, grade.events, strict=True)
         counted = [(event, found) for event, found in pairs if found.reasons or not found.is_harmless]
         return sum(_share_done(history, event, found) for event, found in counted) / max(1, len(counted))
+
+
+def _has_unrepaired_member(history: TrialHistory, grades: Sequence[EventGrade]) -> bool:
+    """True if a member that an event took down is still down at the end."""
+    failed = (event for event, found in zip(history.criteria.events, grades, strict=True) if found.outcome_errors)
+    needed = {key: state for event in failed for key, state in event.goal.items() if state == "running"}
+    return bool(unmet_keys(history.states.last, needed))
 
 
 def _share_done(history: TrialHistory, event: EventCriteria, found: EventGrade) -> float:
