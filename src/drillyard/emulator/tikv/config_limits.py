@@ -29,6 +29,7 @@ _RATIO_KEYS = (
 _RANGES: dict[str, tuple[float, float]] = {
     **dict.fromkeys(_POSITIVE_KEYS, (1, inf)),
     **dict.fromkeys(_RATIO_KEYS, (0, 1)),
+    "readpool.unified.max-tasks-per-worker": (2, inf),
     "raftstore.raft-max-inflight-msgs": (1, 16_384),
     "raftstore.raft-max-size-per-msg": (1, 3 << 30),
     "raftstore.raft-entry-max-size": (1, 3 << 30),
@@ -57,6 +58,14 @@ _CHOICES = {
 }
 
 
+def thread_limits(cores: int) -> dict[str, int]:
+    """Return the largest pools that TiKV allows. They are enforced only for nominal cores, so that no host matters."""
+    return {
+        "readpool.unified.max-thread-count": max(4, 10 * cores),
+        "storage.scheduler-worker-pool-size": max(4, cores),
+    }
+
+
 def check_limits(values: Mapping[str, Any], changed: Collection[str]) -> None:
     """Raise ValueError if any of the `changed` keys has a value that TiKV would reject."""
     tick_s, ticks = values["raftstore.raft-base-tick-interval"], values["raftstore.raft-election-timeout-ticks"]
@@ -64,6 +73,8 @@ def check_limits(values: Mapping[str, Any], changed: Collection[str]) -> None:
         "raftstore.raft-store-max-leader-lease": (0, round(tick_s * (ticks - 1), 6)),
         "raftstore.peer-stale-state-check-interval": (round(2 * tick_s * ticks, 6), inf),
     }
+    if values.get("emulator.nominal-request-cost"):
+        ranges |= {name: (1, most) for name, most in thread_limits(values["emulator.nominal-cpu-cores"]).items()}
     for name in changed:
         if name in ranges:
             least, most = ranges[name]

@@ -87,6 +87,8 @@ KEYS = (
     ConfigKey("server.snap-io-max-bytes-per-sec", 100 << 20, flags.parse_size),
     # TiKV does not have the table `emulator`.
     ConfigKey("emulator.nominal-region-size", 0, flags.parse_size),
+    ConfigKey("emulator.nominal-request-cost", 0.0, flags.parse_duration),
+    ConfigKey("emulator.nominal-cpu-cores", 2, _POSITIVE_COUNT),
     ConfigKey("emulator.memory-limit", 0, flags.parse_size),
     ConfigKey("emulator.ignored", None, lambda table: None),  # what a trial's operator has written to `emulator`
     ConfigKey(
@@ -104,6 +106,11 @@ KEYS = (
     ConfigKey("storage.reserve-space", 64 << 20, flags.parse_size),
     ConfigKey("storage.block-cache.capacity", 4 << 20, flags.parse_size),
     ConfigKey("storage.flow-control.l0-files-threshold", 20, _POSITIVE_COUNT),
+    # These four have an effect only if requests have a nominal cost.
+    ConfigKey("storage.scheduler-worker-pool-size", 2, _POSITIVE_COUNT),
+    ConfigKey("storage.scheduler-pending-write-threshold", 100 << 20, flags.parse_size),
+    ConfigKey("readpool.unified.max-thread-count", 4, _POSITIVE_COUNT),
+    ConfigKey("readpool.unified.max-tasks-per-worker", 2000, _POSITIVE_COUNT),
     ConfigKey("rocksdb.rate-bytes-per-sec", 10 << 30, flags.parse_size),
     ConfigKey("rocksdb.defaultcf.write-buffer-size", 128 << 20, flags.positive(flags.parse_size)),
     ConfigKey("raft-engine.target-file-size", 128 << 20, flags.positive(flags.parse_size)),

@@ -52,6 +52,7 @@ from drillyard.emulator.tikv.gc_worker import GarbageCollector
 from drillyard.emulator.tikv.heartbeats import HeartbeatSender
 from drillyard.emulator.tikv.lock_waits import LockWaitManager
 from drillyard.emulator.tikv.nominal_data import NominalData
+from drillyard.emulator.tikv.nominal_pools import REQUEST_COST, NominalPools
 from drillyard.emulator.tikv.online_config import OnlineConfig
 from drillyard.emulator.tikv.pd_client import PdClusterMismatch, PdLeaderClient, header_error
 from drillyard.emulator.tikv.pd_metrics import register_pd_metrics
@@ -221,7 +222,8 @@ class TikvServer:
             TxnMetrics(self._member.metrics),
         )
         quota, flow = WriteQuota(self._member.metrics), FlowControl(storage)
-        online = self._create_online_config(engine, heartbeats, waits, (quota, flow, engine.nominal))
+        pools = NominalPools(self._member.metrics) if configuration.keys[REQUEST_COST] else None
+        online = self._create_online_config(engine, heartbeats, waits, (quota, flow, engine.nominal, pools))
         storage.sync_wait_s = engine.nominal.sync_wait_s if engine.nominal.region_bytes else None
         concurrency = ConcurrencyManager(access, pd.latest_ts)
         followers = FollowerReads(engine, transport, access, concurrency)
@@ -235,10 +237,11 @@ class TikvServer:
         raw = RawKv(engine, access, heartbeats.traffic, unix_time_s if version.has_ttl else None, version)
         tools = DebugRequests(engine, access, waits, self._log)
         tools.slow_score = heartbeats.slow_score = disk.slow_score
-        service = TikvService(RequestHandlers(raw, transactions, splitting, stale, tools), engine, self._member.metrics)
+        handlers = RequestHandlers(raw, transactions, splitting, stale, tools, pools)
+        service = TikvService(handlers, engine, self._member.metrics)
         peers = {**transport.handlers(engine.receive_snapshot), **deadlocks.handlers()}
         reads = {**followers.handlers(), **stale.handlers(), **resolved.handlers()}
-        status = StatusServer(engine, self._member, online, flow)
+        status = StatusServer(engine, self._member, online, flow, pools)
         await self._listen(stack, engine, status, {**service.handlers(), **peers, **reads}, transport)
         self._log.info("start raft store thread", store_id=identity.store_id)
         start_background_task(engine.tick_forever(), "ticks")
@@ -286,14 +289,15 @@ class TikvServer:
         engine: Engine,
         heartbeats: HeartbeatSender,
         waits: LockWaitManager,
-        limits: Sequence[WriteQuota | FlowControl | NominalData],
+        limits: Sequence[WriteQuota | FlowControl | NominalData | NominalPools | None],
     ) -> OnlineConfig:
         """Create the `OnlineConfig`, with a callback that passes each change to the store's components."""
-        for limit in limits:
+        active = [limit for limit in limits if limit is not None]
+        for limit in active:
             limit.configure(self._configuration.keys)
 
         def apply(changed: TikvConfig) -> None:
-            for limit in limits:
+            for limit in active:
                 limit.configure(changed.keys)
             engine.storage.resize_cache(changed.keys["storage.block-cache.capacity"])
             engine.reconfigure(changed.settings)

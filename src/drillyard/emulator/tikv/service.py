@@ -20,6 +20,7 @@ from drillyard.emulator.tikv.batch_commands import BatchCommands, BatchFastPath,
 from drillyard.emulator.tikv.command_metrics import CommandMetrics
 from drillyard.emulator.tikv.debug_requests import DebugRequests
 from drillyard.emulator.tikv.engine import Engine
+from drillyard.emulator.tikv.nominal_pools import NominalPools
 from drillyard.emulator.tikv.raw import RawKv
 from drillyard.emulator.tikv.splitting import RegionSplitter
 from drillyard.emulator.tikv.stale_reads import StaleReads
@@ -99,6 +100,7 @@ class RequestHandlers(Struct, frozen=True):
     splitting: RegionSplitter
     stale: StaleReads
     tools: DebugRequests
+    pools: NominalPools | None = None
 
 
 class TikvService:
@@ -147,6 +149,8 @@ class TikvService:
             TIKV.GetHealthFeedback: tools.health_feedback,
             TIKV.BroadcastTxnStatus: tools.broadcast_txn_status,
         }
+        if parts.pools:
+            served = {method: parts.pools.wrap(method, handler) for method, handler in served.items()}
         counted = CommandMetrics(metrics)
         measures = {method: counted.for_message(to_snake_case(method.name)) for method in served}
         self._unary = {
@@ -164,6 +168,8 @@ class TikvService:
             "raw_get": BatchFastPath(raw.serve_batched_gets, measures[TIKV.RawGet][0]),
             "raw_put": BatchFastPath(raw.serve_batched_puts, measures[TIKV.RawPut][0]),
         }
+        if parts.pools:  # the fast paths would bypass the queues
+            self._fast_paths.clear()
 
     def handlers(self) -> Handlers:
         return {**self._unary, TIKV.BatchCommands: self.batch_commands, **self._debug, **health.handlers()}

@@ -22,6 +22,7 @@ from drillyard.emulator.host.http import HttpRequest, HttpResponse, Router, json
 from drillyard.emulator.host.member import ServerProcess
 from drillyard.emulator.host.metrics import CONTENT_TYPE, cpu_count
 from drillyard.emulator.tikv.engine import Engine
+from drillyard.emulator.tikv.nominal_pools import CPU_CORES, NominalPools
 from drillyard.emulator.tikv.online_config import ConfigChangeRejected, OnlineConfig, parse_config_request
 from drillyard.emulator.tikv.region_meta import region_meta
 from drillyard.emulator.tikv.rocksdb_metrics import RocksDbMetrics
@@ -50,12 +51,19 @@ class _StatusRouter(Router):
 
 
 class StatusServer:
-    def __init__(self, engine: Engine, member: ServerProcess, online: OnlineConfig, flow: FlowControl) -> None:
+    def __init__(
+        self,
+        engine: Engine,
+        member: ServerProcess,
+        online: OnlineConfig,
+        flow: FlowControl,
+        pools: NominalPools | None = None,
+    ) -> None:
         self._engine = engine
         self._metrics = member.metrics
         self._log = member.log
         self._online = online
-        self._register_metrics(flow)
+        self._register_metrics(flow, pools)
 
     def router(self) -> Router:
         router = _StatusRouter(missing=_NOT_FOUND)
@@ -145,12 +153,13 @@ class StatusServer:
             return text_response(f"region({int(text)}) not found", 404)
         return HttpResponse(200, json_bytes(region_meta(replica)), "application/json")
 
-    def _register_metrics(self, flow: FlowControl) -> None:
+    def _register_metrics(self, flow: FlowControl, pools: NominalPools | None) -> None:
         metrics, engine = self._metrics, self._engine
         metrics.gauge("tikv_server_info", "The version of the server.", ("version", "hash")).labels(
             EMULATED_VERSION, GIT_HASH
         ).set(1)
-        metrics.gauge("tikv_server_cpu_cores_quota", "CPU cores that the server may use.").labels().set(cpu_count())
+        cores = self._online.values[CPU_CORES] if pools else cpu_count()
+        metrics.gauge("tikv_server_cpu_cores_quota", "CPU cores that the server may use.").labels().set(cores)
         memory = metrics.gauge("tikv_server_memory_quota_bytes", "Memory that the server may use.")
         memory.labels().set(self._online.memory_quota)
         sizes = metrics.gauge("tikv_store_size_bytes", "The size of the store.", ("type",))
@@ -176,7 +185,7 @@ class StatusServer:
             snapshots.labels(kind, status)
         engine.on_snapshot = count_snapshot
         rocksdb = RocksDbMetrics(metrics, engine.storage, flow, engine.nominal)
-        ThreadMetrics(metrics)
+        ThreadMetrics(metrics, pools)
 
         def update() -> None:
             storage, replicas = engine.storage, engine.store.replicas.values()
