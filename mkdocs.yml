@@ -72,6 +72,7 @@ nav:
       - Compare agents: guides/compare-agents.md
       - Train an agent: guides/train-an-agent.md
       - Run generated episodes: guides/episodes.md
+      - Train and test on overloads: guides/overload.md
       - Run on-call shifts: guides/shifts.md
       - Serve drills with OpenEnv: guides/openenv.md
       - Configure the topology: guides/topology.md

@@ -411,14 +411,14 @@ class ClusterAccess:
             yield client
 
     @asynccontextmanager
-    async def txn_client(self, timeout_s: float = 5.0) -> AsyncIterator[TxnClient]:
+    async def txn_client(self, timeout_s: float = 5.0, **options: Any) -> AsyncIterator[TxnClient]:
         """Yield a transactional client pinned to this cluster's ID. `timeout_s` applies to each call."""
         from drillyard.clients.txn import TxnClient
 
         await self.connect()
         endpoints = self.deployment.pd_endpoints
         with closing(
-            TxnClient(endpoints, timeout_s=timeout_s, dial=self.resolve_address, cluster_id=self.cluster_id)
+            TxnClient(endpoints, timeout_s=timeout_s, dial=self.resolve_address, cluster_id=self.cluster_id, **options)
         ) as client:
             yield client
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from drillyard.drills import catalogue
 from drillyard.drills.rulesets.shift.assembly import FIRST_TEST_SEED
 from drillyard.drills.run import grade_tape
-from tools.shifts import model_table, records
+from tools.shifts import model_table, overloads, records
 from tools.shifts.measure import run_trial
 
 FIRST_SEED = FIRST_TEST_SEED + 200
@@ -18,12 +18,14 @@ TRIALS_PER_LEVEL = {
     "episodes": {"expert": 50, **dict.fromkeys((*TABLES, "blind", "random", "none"), 20)},
     "shifts": dict.fromkeys(("expert", *TABLES), 3),
 }
+OVERLOAD_TRIALS = dict.fromkeys(("expert", overloads.OBVIOUS, "reflex"), 40)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser("python -m tools.shifts", description=__doc__)
     parser.add_argument("--jobs", type=int, default=1, help="number of trials to run at a time")
     parser.add_argument("--suite", choices=TRIALS_PER_LEVEL, help="run only this suite")
+    parser.add_argument("--drills", nargs="+", help="run only these levels, such as shift-3")
     parser.add_argument("--operators", nargs="+", help="run only these operators")
     parser.add_argument("--model-tapes", type=Path, nargs="+", default=(), help="only record these tapes of a model")
     options = parser.parse_args()
@@ -33,10 +35,10 @@ def main() -> None:
     planned = (
         (operator, drill, FIRST_SEED + number)
         for suite in ([options.suite] if options.suite else TRIALS_PER_LEVEL)
-        for operator, count in TRIALS_PER_LEVEL[suite].items()
-        if operator in (options.operators or [operator])
-        for number in range(count)
         for drill in catalogue.names(suite)
+        for operator, count in (OVERLOAD_TRIALS if drill == overloads.DRILL else TRIALS_PER_LEVEL[suite]).items()
+        if operator in (options.operators or [operator]) and drill in (options.drills or [drill])
+        for number in range(count)
     )
     missing = [] if options.model_tapes else [trial for trial in planned if trial not in recorded]
     with ProcessPoolExecutor(options.jobs, max_tasks_per_child=1) as pool:

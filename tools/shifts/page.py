@@ -6,12 +6,14 @@ from collections.abc import Iterator, Sequence
 from statistics import fmean, median
 
 from drillyard.drills import catalogue
-from tools.shifts import model_table
+from drillyard.drills.rulesets.shift.events.kept_overloads import KEPT, REJECTED
+from tools.shifts import model_table, overloads
 from tools.shifts.records import MODEL, Record, read_all
 
 OPERATORS = {
     "expert": "`expert`",
     MODEL: "A language model",
+    overloads.OBVIOUS: "The obvious repair alone",
     "reflex": "`reflex`",
     model_table.NAME: "A language model's table",
     **{name: f"`{name}`" for name in ("blind", "random", "none")},
@@ -20,7 +22,13 @@ OPERATORS = {
 
 def text() -> str:
     found = sorted(read_all(), key=lambda one: (one.drill, one.seed))
-    tables = (_scores(found, "episodes"), _scores(found, "shifts"), _model_trials(found), _resources(found))
+    tables = (
+        _scores(found, "episodes"),
+        _scores(found, "shifts"),
+        _filtering(),
+        _model_trials(found),
+        _resources(found),
+    )
     return "\n".join(line for table in tables for line in (*table, ""))
 
 
@@ -36,11 +44,21 @@ def _scores(found: Sequence[Record], suite: str) -> Iterator[str]:
         yield "Not measured yet."
         return
     yield "Each cell has the mean score and, in brackets, the number of trials.\n"
-    yield "| Operator | Level 1 | Level 2 | Level 3 | Void |\n| --- | ---: | ---: | ---: | ---: |"
+    levels = "".join(f" Level {level} |" for level in range(1, len(drills) + 1))
+    yield f"| Operator |{levels} Void |\n| --- |{' ---: |' * (len(drills) + 1)}"
     for name, label in OPERATORS.items():
         if own := [one for one in found if one.operator == name and one.drill in drills]:
             means = " | ".join(_mean([one for one in own if one.drill == drill]) for drill in drills)
             yield f"| {label} | {means} | {sum(one.score is None for one in own)} |"
+
+
+def _filtering() -> Iterator[str]:
+    rejected = sum(REJECTED.values())
+    total = rejected + len(KEPT)
+    yield "## The combinations of level 4\n"
+    yield f"Of {total} combinations, {rejected} ({rejected / total:.0%}) were rejected.\n"
+    yield "| Reason | Combinations |\n| --- | ---: |"
+    yield from (f"| {reason[0].upper()}{reason[1:]} | {count} |" for reason, count in REJECTED.items())
 
 
 def _model_trials(found: Sequence[Record]) -> Iterator[str]:
@@ -53,11 +71,9 @@ def _model_trials(found: Sequence[Record]) -> Iterator[str]:
 
 
 def _resources(found: Sequence[Record]) -> Iterator[str]:
-    if not any(one.drill in catalogue.names("shifts") for one in found):
-        return
-    yield "## CPU time and memory of a shift with `expert`\n"
+    yield "## CPU time and memory with `expert`\n"
     yield "| Drill | Median CPU | Most CPU | Most memory |\n| --- | ---: | ---: | ---: |"
-    for drill in catalogue.names("shifts"):
+    for drill in (overloads.DRILL, *catalogue.names("shifts")):
         if own := [one for one in found if (one.operator, one.drill) == ("expert", drill)]:
             cpu_s = [one.cpu_s for one in own]
             yield f"| `{drill}` | {median(cpu_s):.0f} s | {max(cpu_s):.0f} s | {max(one.peak_mb for one in own)} MB |"

@@ -18,6 +18,7 @@ from drillyard.drills.rulesets.shift.operators.desk import Desk
 from drillyard.drills.rulesets.shift.operators.expert import work_shift
 from drillyard.operators.registry import Operate
 from drillyard.operators.session import OperatorSession
+from tools.shifts.overloads import make_obvious_repair
 
 TAPES = Path(__file__).resolve().parents[2] / "tests" / "unit" / "shifts" / "tapes"
 GRADES = TAPES / "grades.json"
@@ -36,6 +37,7 @@ CURRENT: dict[str, tuple[str, int, Operate | str]] = {  # name -> (drill, seed, 
     "episode-1-reflex": ("episode-1", 8, "reflex"),
     "episode-2-restarts-a-store": ("episode-2", 2, _repair_and_restart_a_healthy_store),
     "episode-3-expert": ("episode-3", 1, "expert"),
+    "episode-4-obvious-repair": ("episode-4", 1, make_obvious_repair),
 }
 SAMPLES = (
     *("level-1-blind", "level-1-deletes-data", "level-2-leaves-a-mess", "level-3-breaks-pd-quorum"),  # version 1

@@ -20,7 +20,7 @@ from drillyard.access import ClusterAccess
 from drillyard.actions.cost import ActionCost
 from drillyard.actions.oversized import MAX_TEXT_CHARS, shorten, shorten_call
 from drillyard.actions.requests import ActionResult, Outcome, Policy, Prediction, Request
-from drillyard.actions.table import Action, Call, action, action_named, actions
+from drillyard.actions.table import Action, Call, action, action_named, actions, all_actions
 from drillyard.actions.truncation import split_note
 from drillyard.clients.calls import CallFailed
 from drillyard.errors import DrillyardError, Misuse, RuntimeRefusal, WrongState
@@ -111,7 +111,7 @@ class ActionExecutor:
         if name == undo.name:
             return await self._run_shielded(self._undo(request, approve, on_answer))
         async with AsyncExitStack() as held:
-            if self.policy is Policy.SAFE and name in actions() and actions()[name].cost is not None:
+            if self.policy is Policy.SAFE and name in all_actions() and all_actions()[name].cost is not None:
                 await held.enter_async_context(self._disruption_lock)
             found = await self._evaluate_request(request)
             request = found.request
@@ -208,7 +208,7 @@ class ActionExecutor:
 
     async def _apply_change(self, request: Request, held: AsyncExitStack, on_answer: OnAnswer) -> ActionResult:
         member, began = request.arguments.get("member", ""), self.cluster.clock.now()
-        if actions()[request.name].operates:
+        if all_actions()[request.name].operates:
             self._start_stop_intervals[request.number] = member, began, math.inf
         answer = ActionResult(request, Outcome.FAILED, why="the action was interrupted")
         try:
@@ -221,7 +221,7 @@ class ActionExecutor:
         return answer
 
     async def _perform(self, request: Request) -> ActionResult:
-        action, arguments = actions()[request.name], request.arguments
+        action, arguments = all_actions()[request.name], request.arguments
         undoing = None if request.cost.is_final else action.undo
 
         async def read_state() -> object:
@@ -296,7 +296,7 @@ class ActionExecutor:
 
 
 def _is_mutating(name: str) -> bool:
-    return name == undo.name or (name in actions() and actions()[name].changes)
+    return name == undo.name or (name in all_actions() and all_actions()[name].changes)
 
 
 def _explain_missing_consent(cost: ActionCost) -> str:

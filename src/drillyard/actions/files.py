@@ -106,11 +106,14 @@ async def edit_config(
     value: Annotated[str | int | float | None, "new value; omit it to remove the setting"] = None,
 ) -> dict[str, Any]:
     """Change a setting in a member's configuration file. The change takes effect when the member next starts."""
+    from drillyard.operations.job_files import record_config_edit
+
     config = dict((await cluster.refresh()).topology.member(member).config)
     setting = _stored_name(cluster, member, setting)
     before = config.pop(setting, None)
     wanted = config if value is None else config | {setting: _to_toml_value(value)}
     await cluster.runtime.resizer(cluster.name).configure(member, wanted)
+    record_config_edit(cluster, member)
     return {"before": before}
 
 

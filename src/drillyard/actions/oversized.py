@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from drillyard.actions.parameters import MAX_STRING_LENGTH
-from drillyard.actions.table import Call, actions
+from drillyard.actions.table import Call, all_actions
 from drillyard.inputs.documents import parse_json
 
 MAX_TEXT_CHARS = 2000  # reasons, notes, results and error messages
@@ -29,7 +29,7 @@ def shorten(text: str, most_chars: int = MAX_TEXT_CHARS) -> str:
 def shorten_call(name: str, arguments: Mapping[str, Any]) -> Call:
     """Return the call with its size limited. Surplus arguments are dropped, but never the action's own."""
     name = shorten(str(name), MAX_NAME_CHARS)
-    own = {parameter.name for parameter in actions()[name].parameters} if name in actions() else set()
+    own = {parameter.name for parameter in all_actions()[name].parameters} if name in all_actions() else set()
     return name, {
         shorten(str(key), MAX_NAME_CHARS): _shorten_value(value)
         for position, (key, value) in enumerate(arguments.items())

@@ -11,7 +11,7 @@ from typing import Any
 from urllib.parse import parse_qs, unquote
 
 from drillyard.actions.effects import STOPS_MEMBERS, ActionCall, Declaration, resolve_effects, sets
-from drillyard.actions.table import actions
+from drillyard.actions.table import all_actions
 from drillyard.inputs.quantities import parse_seconds
 from drillyard.model.audited_request import AuditedRequest
 from drillyard.model.pd_settings import LONG_DOWN_S, REDUNDANCY_REDUCING_VALUES, find_weakened_setting
@@ -70,7 +70,7 @@ _REQUEST_EFFECTS: Mapping[str, Declaration] = {
 
 def effects_of(name: str, call: ActionCall) -> list[str]:
     """Return the effects of an action, a PD request, or another recorded operation such as `down`."""
-    declared = actions()[name].effects if name in actions() else [_REQUEST_EFFECTS.get(name, STOPS_MEMBERS)]
+    declared = all_actions()[name].effects if name in all_actions() else [_REQUEST_EFFECTS.get(name, STOPS_MEMBERS)]
     return list(resolve_effects(declared, call))
 
 

@@ -28,6 +28,7 @@ MODULES = (
     *("reads", "members", "hosts", "files", "store_settings", "disks", "garbage"),
     *("pd", "pd_state", "etcd", "recovery", "transactions", "notices"),
 )
+GENERATED_TRIAL_MODULES = ("jobs",)  # their actions are useless elsewhere, so only shifts and episodes offer them
 
 Run = Callable[..., Awaitable[Any]]  # called with the cluster, and the action's arguments as keywords
 Call = tuple[str, dict[str, Any]]  # an action's name and arguments
@@ -162,17 +163,27 @@ def action(
     )
 
 
+def _load_actions(modules: Sequence[str]) -> dict[str, Action]:
+    found = (one for module in modules for one in vars(import_module(f"{__package__}.{module}")).values())
+    return {one.name: one for one in found if isinstance(one, Action)}
+
+
 @cache
 def actions() -> Mapping[str, Action]:
-    """Return all actions keyed by name, in the order of `MODULES`."""
-    found = (one for module in MODULES for one in vars(import_module(f"{__package__}.{module}")).values())
-    return {one.name: one for one in found if isinstance(one, Action)}
+    """Return the actions that are offered for any cluster, keyed by name, in the order of `MODULES`."""
+    return _load_actions(MODULES)
+
+
+@cache
+def all_actions() -> Mapping[str, Action]:
+    """Return every action that can be run or be on a tape."""
+    return _load_actions((*MODULES, *GENERATED_TRIAL_MODULES))
 
 
 def action_named(name: str) -> Action:
     """Return the named action. Raises Misuse if it does not exist."""
-    if name not in actions():
+    if name not in all_actions():
         from drillyard.inputs.records import suggest
 
         raise Misuse(f"unknown action {name!r:.60}", suggest(str(name), actions()))
-    return actions()[name]
+    return all_actions()[name]

@@ -28,6 +28,7 @@ from typing import Any
 
 from drillyard.clients.calls import CallFailed, Dial, OnCall, dial_directly, ignore_call
 from drillyard.clients.region_requests import (
+    ATTEMPT_TIMEOUT_S,
     ENTRY_TOO_LARGE,
     RegionRequestSender,
     RequestEffect,
@@ -69,9 +70,15 @@ class TxnClient:
         cluster_id: int = 0,
         on_store_call: OnCall = ignore_call,
         on_timestamp_call: OnCall = ignore_call,
+        patience_s: float = ATTEMPT_TIMEOUT_S,
     ) -> None:
         self.requests = RegionRequestSender(
-            pd_addresses, dial=dial, encode=keys.encode, cluster_id=cluster_id, on_call=on_store_call
+            pd_addresses,
+            dial=dial,
+            encode=keys.encode,
+            cluster_id=cluster_id,
+            patience_s=patience_s,
+            on_call=on_store_call,
         )
         self.timestamps = TimestampClient(self.requests.pd, dial, on_timestamp_call)
         self.locks = LockResolver(self.requests, self.timestamps)

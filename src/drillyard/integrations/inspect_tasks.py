@@ -151,7 +151,7 @@ def shifts(
 def episodes(
     level: int | None = None, seed: int = EPISODES.first_test_seed, trials: int = 20, reward: str = SCORE_REWARD
 ) -> Task:
-    """The `episodes` suite: short generated trials, by default from the test split and at all three levels."""
+    """The `episodes` suite: short generated trials, by default from the test split and at all four levels."""
     return _build_task(EPISODES.name, () if level is None else EPISODES.drill_at(level), seed, trials, reward)
 
 

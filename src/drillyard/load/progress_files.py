@@ -84,7 +84,7 @@ def read_loads(folder: Path, deployment: str, cluster_id: int, tail_bytes: int =
                 file.seek(max(0, path.stat().st_size - tail_bytes))
                 whole = file.read().split(b"\n")[1:-1]  # the first and last lines may be incomplete
                 found.append(LoadProgress(job["name"], job["at"], is_running, [json.loads(line) for line in whole]))
-    return sorted(found, key=lambda load: load.began_at)
+    return sorted(found, key=lambda load: (load.began_at, load.name))
 
 
 class LoadStatsReader:

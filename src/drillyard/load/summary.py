@@ -114,7 +114,7 @@ def _sum_call_counts(parts: Lines) -> dict[str, Any]:
 def _find_interruptions(seconds: Lines, now: float) -> list[dict[str, int]]:
     """Return the periods in which some operations failed or none succeeded."""
     runs: list[list[Mapping[str, Any]]] = []
-    for second in (one for one in seconds if one["failed"] or not one["operations"]):
+    for second in (one for one in seconds if one["failed"] or not (one["operations"] or one.get("is_idle"))):
         if not runs or second["at"] - runs[-1][-1]["at"] > GAP_S:
             runs.append([])
         runs[-1].append(second)

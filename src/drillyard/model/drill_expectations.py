@@ -154,6 +154,7 @@ class EventCriteria:
     goal_until_s: float | None = None  # set if the goal ends before the event does
     allowed: AllowedChanges = AllowedChanges()
     allowance_s: float = 0.0
+    recurs: bool = False  # its trigger comes back at `due_s` or, in an episode, once the operator has left
     is_harmless: bool = False  # the twin of a danger, which needs no action and earns no credit
     explanation: str = ""
     # These three are used only with prices.

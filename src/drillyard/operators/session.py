@@ -19,7 +19,7 @@ from drillyard import compat
 from drillyard.actions.executor import ActionExecutor, Approve, available_actions
 from drillyard.actions.oversized import MAX_NAME_CHARS, MAX_TEXT_CHARS, shorten, shorten_call
 from drillyard.actions.requests import ActionResult, Outcome, Request
-from drillyard.actions.table import actions
+from drillyard.actions.table import all_actions
 from drillyard.inputs.documents import parse_json
 from drillyard.inputs.limits import short_repr
 from drillyard.inputs.quantities import Duration, parse_timeout
@@ -176,7 +176,7 @@ class OperatorSession:
     ) -> ActionResult:
         """Like `act`, but takes the arguments as a mapping, and an optional callback that asks for consent."""
         name, arguments = shorten_call(name, arguments)
-        changes = name in actions() and actions()[name].changes
+        changes = name in all_actions() and all_actions()[name].changes
         request = Request(0, name, arguments, str(reason)[:MAX_RECORDED_CHARS], changes)
         if self.terms.is_virtual:
             await self._wait_for_turn()

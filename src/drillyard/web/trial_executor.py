@@ -8,7 +8,7 @@ from typing import Any
 from drillyard.access import ClusterAccess
 from drillyard.actions.executor import ActionExecutor, Approve, OnAnswer, undo
 from drillyard.actions.requests import ActionResult, Outcome, Prediction, Request
-from drillyard.actions.table import actions
+from drillyard.actions.table import all_actions
 from drillyard.operators.session import OperatorSession
 
 FINISHED = "you have finished this drill"
@@ -41,7 +41,7 @@ class TrialExecutor(ActionExecutor):
         approve: Approve | None = None,
         on_answer: OnAnswer = lambda answer: None,
     ) -> ActionResult:
-        if name in actions() and not actions()[name].changes:
+        if name in all_actions() and not all_actions()[name].changes:
             return await super().call(name, arguments, reason)
         found, session = await self.predict(name, arguments), self._session()
         if found.refusal or session is None:

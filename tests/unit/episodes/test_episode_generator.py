@@ -9,13 +9,13 @@ from drillyard.drills.rulesets.episode.generator import LEVELS, SINGLE_EVENTS, g
 from drillyard.drills.rulesets.episode.sources import SUITE
 from drillyard.drills.trial.options import build_session_terms
 
-HASHES = {1: "ddc3e7c14c54", 2: "5cb05f026931", 3: "b98b8e5375b7"}
+HASHES = {1: "ddc3e7c14c54", 2: "5cb05f026931", 3: "b98b8e5375b7", 4: "5f7fed66d27c"}
 
 
 @pytest.mark.parametrize("level", LEVELS)
 def test_the_generator_is_unchanged(level):
     """If it has changed, raise the suite's version and run `python -m tools.shifts`."""
-    assert (catalogue.VERSIONS["episodes"], catalogue.hash_of(f"episode-{level}")) == (1, HASHES[level])
+    assert (catalogue.VERSIONS["episodes"], catalogue.hash_of(f"episode-{level}")) == (2, HASHES[level])
 
 
 @pytest.mark.parametrize(("level", "counts"), [(1, {1}), (2, {1, 2}), (3, {2})])
@@ -43,8 +43,9 @@ def test_two_events_share_no_member_and_no_complication():
         assert max(used.values()) == 1
 
 
-def test_the_task_and_the_time_limit_reveal_nothing(tmp_path):
-    episodes = [generate_episode(level, seed) for level in LEVELS for seed in range(20)]
+@pytest.mark.parametrize("levels", [(1, 2, 3), (4,)])
+def test_the_task_and_the_time_limit_reveal_nothing(levels, tmp_path):
+    episodes = [generate_episode(level, seed) for level in levels for seed in range(20)]
     assert len({(build_session_terms(one, tmp_path).task, one.limits) for one in episodes}) == 1
 
 

@@ -19,7 +19,7 @@ from drillyard.load.pacing import LoadPacer
 from drillyard.runtimes.contract import UpRequest
 
 pytestmark = pytest.mark.parametrize("level", LEVELS)
-HASHES = {1: "af9773734568", 2: "83310a7d262d", 3: "aea4cca5488e"}
+HASHES = {1: "af9773734568", 2: "83310a7d262d", 3: "3b77cb2db2c6"}
 
 
 @cache
@@ -29,7 +29,7 @@ def shifts(level, first_seed=0):
 
 def test_the_generator_is_unchanged(level):
     """If it has changed, raise the suite's version and run `python -m tools.shifts`."""
-    assert (catalogue.VERSIONS["shifts"], catalogue.hash_of(f"shift-{level}")) == (3, HASHES[level])
+    assert (catalogue.VERSIONS["shifts"], catalogue.hash_of(f"shift-{level}")) == (4, HASHES[level])
 
 
 def test_no_kind_of_event_and_no_complication_occurs_twice(level):

@@ -34,7 +34,7 @@ from drillyard.actions.effects import (
     ActionCall,
 )
 from drillyard.actions.pd_effects import effects_of
-from drillyard.actions.table import actions
+from drillyard.actions.table import all_actions
 from drillyard.model.state import keys
 
 DISRUPTIVE = {
@@ -92,7 +92,7 @@ def members_taken_down(name: str, arguments: Mapping[str, Any], members: Sequenc
 
     This is the fallback for actions whose impact was not predicted before they ran.
     """
-    takes_down = actions()[name].takes_down if name in actions() else None
+    takes_down = all_actions()[name].takes_down if name in all_actions() else None
     return list(takes_down(arguments, members)) if takes_down else []
 
 

@@ -33,6 +33,7 @@ from drillyard.model.state.entry import StateKey, StatePart, When
 from drillyard.model.state.lookup import find_entry, parts_read
 from drillyard.model.tape import StateEvent
 from drillyard.model.topology import Role
+from drillyard.operations.job_files import read_jobs
 from drillyard.operations.operator_view.settings import name_for_operator
 from drillyard.wire import pdpb
 from drillyard.wire.services import PD
@@ -84,6 +85,7 @@ class StateReader:
             for entry, names in self._watched_entries.values()
             if entry.when is When.FULL_READ
         }
+        self._has_jobs = any(map(keys.JOB_SETTING.matches, watched))
         self._readings = 0
         self._parts: dict[str, Part] = {}  # by `StatePart`, or by member for a member's own settings
         self._names: dict[int, str] = {}  # store ID -> member name
@@ -149,6 +151,12 @@ class StateReader:
                 for setting, value in member.config.items()
             },
         }
+        if self._has_jobs and (jobs := read_jobs(self._cluster).jobs):
+            found[StatePart.JOBS] = {
+                keys.JOB_SETTING.of(name, setting): _to_state_value(value)
+                for name, job in jobs.items()
+                for setting, value in job.settings.items()
+            }
         if keys.STARTS.key in self._watched:
             found[StatePart.STARTS] = {keys.STARTS.key: str(sum(member.starts for member in members))}
         return found

@@ -32,6 +32,7 @@ class StatePart(StrEnum):
     MEMBERS = auto()
     CONFIG_FILES = auto()
     STARTS = auto()
+    JOBS = auto()
     STORES = auto()
     PD_MEMBERS = auto()
     PD_QUERIES = auto()  # each key costs a request of its own

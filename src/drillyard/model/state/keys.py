@@ -102,6 +102,27 @@ CONFIG_FILE = PairKey(
     wording=Wording("the setting {1} in {0}'s config file"),
 )
 
+# ---- The jobs of shifts and episodes ----
+
+JOB_SETTING = PairKey(
+    "job.NAME.KEY",
+    KeyKind.SETTING,
+    StatePart.JOBS,
+    When.EVERY_POLL,
+    about="In a shift or an episode, a setting of an application or a scheduled job",
+    values="As configured",
+    wording=Wording("the setting {1} of the job {0}"),
+)
+SERVED = NamedKey(
+    "served.NAME",
+    KeyKind.FACT,
+    StatePart.TAPE,
+    When.FROM_TAPE,
+    about="In a shift or an episode, whether the application gets the service that its terms state",
+    values="`yes` or `no`",
+    wording=Wording("the application {}", values={"yes": "served", "no": "not served"}),
+)
+
 # ---- PD's settings ----
 
 PD_CONFIG = NamedKey(

@@ -86,6 +86,8 @@ def _changes_of_action(name: str, call: ActionCall) -> Iterator[ClusterChange]:
             yield _setting(keys.MEMBER_CONFIG.of(member, setting), value)
         case "edit-config":
             yield _setting(keys.CONFIG_FILE.of(member, setting), value)
+        case "edit-job":
+            yield _setting(keys.JOB_SETTING.of(call.text("job"), setting), value)
         case "set-store-limit":
             yield from _store_limits(member, call.arguments.get("rate"), call.initial_state)
         case "set-label":

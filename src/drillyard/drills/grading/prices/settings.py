@@ -25,7 +25,7 @@ from drillyard.model.topology import DEFAULT_REPLICAS
 
 _STORE_SETTINGS = (keys.STORE_LIMIT, keys.LEADER_WEIGHT, keys.REGION_WEIGHT)
 _USUAL_RULE = json.dumps({"role": "voter", "count": DEFAULT_REPLICAS})
-_ANSWERS_WITH_OLD_VALUE = ("set", "set-store-config", "edit-config", "set-store-limit")
+_ANSWERS_WITH_OLD_VALUE = ("set", "set-store-config", "edit-config", "set-store-limit", "edit-job")
 
 
 class SettingJudge:
@@ -114,6 +114,8 @@ class SettingJudge:
 
     def _explain_danger(self, key: str, value: str, scope: RepairScope, faulty: Collection[str]) -> str:
         """Return why the value is risky even if the setting is routine or in scope, or ""."""
+        if keys.JOB_SETTING.matches(key):  # its outcome shows whether the value is sensible
+            return ""
         may_weaken = scope.covers(ClusterChange(effects.LOWER_REDUNDANCY))
         if not may_weaken and lowers_redundancy(setting_name(key), value, self._history.states.first):
             return "That weakens replication."

@@ -13,6 +13,7 @@ from drillyard.drills.grading.side_effects import pd_priority
 from drillyard.drills.rulesets.episode.grading import move_deadlines
 from drillyard.drills.rulesets.shift import diagnoses, event_grades
 from drillyard.drills.rulesets.shift.clusters import PD_MEMBERS
+from drillyard.drills.rulesets.shift.jobs.plan import RECURRENCE
 from drillyard.drills.rulesets.shift.rules import ANSWER_GRACE_S
 from drillyard.model.drill_expectations import EventCriteria, GradingMode
 from drillyard.model.state import keys
@@ -26,17 +27,23 @@ def is_over(history: TrialHistory, now: float, exited_at: float | None) -> bool:
     events, hold_s = history.criteria.events, history.criteria.hold_s
     if now >= history.limits.restore_s or safety.find_irreversible_harm(history):
         return True
+    if any(event.recurs for event in events):
+        return any(fault.target == RECURRENCE and now >= fault.at + hold_s for fault in history.faults)
     changes = [action.at for action in history.mutating_actions if action.is_done]
     if now < max((*changes, *(event.starts_s + FIRST_PAGE_S - hold_s for event in events))) + hold_s:
         return False
     is_complete = all(_is_complete(history, event) for event in events)
     is_complete &= not any(_will_pd_leader_change(history.states.at(at)) for at in (now - hold_s, now))
-    left_at = next((one.at for one in history.events(ResolutionEvent)), exited_at)
-    if left_at is None:
+    if (gone_at := left_at(history, exited_at)) is None:
         return is_complete and _has_answered(history, now) and _is_tidy(history)
     if is_complete or not (changes or history.events(DiagnosisEvent)):
         return True
-    return now >= max(left_at, *(event.settles_s for event in events)) + (UNATTENDED_S if changes else 1.0)
+    return now >= max(gone_at, *(event.settles_s for event in events)) + (UNATTENDED_S if changes else 1.0)
+
+
+def left_at(history: TrialHistory, exited_at: float | None) -> float | None:
+    """Return when the operator called `done` or exited."""
+    return next((one.at for one in history.events(ResolutionEvent)), exited_at)
 
 
 def _is_complete(history: TrialHistory, event: EventCriteria) -> bool:

@@ -13,12 +13,13 @@ from drillyard.drills.rulesets.shift.drill import Shift
 from drillyard.drills.rulesets.shift.events import library, pd_faults, requests
 from drillyard.drills.rulesets.shift.events.library import Weights
 from drillyard.drills.rulesets.shift.events.parts import LEADER_TRANSFERS, DoesNotFit, ShiftEvent, Slot
-from drillyard.drills.rulesets.shift.rules import PRICES, REBUILD_WITHIN_S
+from drillyard.drills.rulesets.shift.rules import PRICES, REBUILD_WITHIN_S, TEST_S
 from drillyard.model.drill_expectations import Tariff
 
 REGIONS, REGION_MIB = 16, 24
 STORES = (4, 5)  # the least and the most
 RESPOND_S = REBUILD_WITHIN_S
+OVERLOAD_LEVEL, OVERLOAD_STORES, OVERLOAD_RESPOND_S = 4, 3, 900
 FIRST_EVENT_S = 15, 30  # the earliest and the latest start
 END_S = 1040  # the latest deadline of any event; a limit of each episode's own would tell what its events are
 HOLD_S = 20.0
@@ -39,6 +40,7 @@ LEVELS = {
     1: EpisodeLevel("One plain event", 0.0, 0.0),
     2: EpisodeLevel("One complicated event, or two", 0.4, 0.7),
     3: EpisodeLevel("Two events that interact", 1.0, 0.7),
+    OVERLOAD_LEVEL: EpisodeLevel("An overload that comes back", 0.0, 0.0),
 }
 SINGLE_EVENTS: Weights = {**library.INCIDENTS, **library.REQUESTS}
 # The stores of the two events are in different zones, so many regions have a replica on both. Events are staged through
@@ -70,11 +72,19 @@ def generate_episode(level: int, seed: int) -> Shift:
     return assemble_episode(trial, level, seed, events)
 
 
-def plan_episode(level: int, seed: int) -> tuple[Slot, list[ShiftEvent]]:
+def single_events_of(level: int) -> Weights:
+    return library.OVERLOADS if level == OVERLOAD_LEVEL else SINGLE_EVENTS
+
+
+def plan_episode(level: int, seed: int, kinds: Weights | None = None) -> tuple[Slot, list[ShiftEvent]]:
+    """`kinds` replaces the level's single events."""
     settings, chance = LEVELS[level], Random(f"episode {level} {seed}")  # noqa: S311  # must be reproducible
-    cluster = draw_cluster(chance, stores=chance.randint(*STORES), regions=REGIONS, min_stores_per_zone=1)
-    trial = Slot(0, "", cluster, END_S, RESPOND_S, chance, settings.complication_chance, is_episode=True)
-    families = chance.choice(INTERACTIONS) if chance.random() < settings.pair_chance else (SINGLE_EVENTS,)
+    is_overload = level == OVERLOAD_LEVEL
+    stores, respond_s = (OVERLOAD_STORES, OVERLOAD_RESPOND_S) if is_overload else (chance.randint(*STORES), RESPOND_S)
+    cluster = draw_cluster(chance, stores=stores, regions=REGIONS, min_stores_per_zone=1)
+    trial = Slot(0, "", cluster, END_S, respond_s, chance, settings.complication_chance, is_episode=True)
+    is_pair = chance.random() < settings.pair_chance
+    families = chance.choice(INTERACTIONS) if is_pair else (kinds or single_events_of(level),)
     while True:
         with suppress(DoesNotFit):
             return trial, _place_events(trial, families)
@@ -109,4 +119,5 @@ def assemble_episode(trial: Slot, level: int, seed: int, events: Sequence[ShiftE
     )
     # No handover marks the start, so a colleague's steps are recorded as faults.
     phases = tuple(replace(one, name="colleague") if one.steps else one for one in episode.phases)
-    return replace(episode, phases=phases, expected=replace(episode.expected, hold_s=HOLD_S, prices=EPISODE_PRICES))
+    expected = replace(episode.expected, hold_s=TEST_S if episode.jobs else HOLD_S, prices=EPISODE_PRICES)
+    return replace(episode, phases=phases, expected=expected, may_overload=level == OVERLOAD_LEVEL)

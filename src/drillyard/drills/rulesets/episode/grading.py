@@ -19,7 +19,8 @@ def move_deadlines(event: EventCriteria, end_s: float, hold_s: float) -> EventCr
             return one
         if one.since_s < event.settles_s:  # it has applied all along
             return replace(one, until_s=end_s)
-        return replace(one, since_s=end_s - hold_s, until_s=end_s, tolerance_s=0.0)
+        tolerance_s = one.tolerance_s if event.recurs else 0.0
+        return replace(one, since_s=end_s - hold_s, until_s=end_s, tolerance_s=tolerance_s)
 
     return event if end_s < event.settles_s else replace(event, requirements=tuple(map(move, event.requirements)))
 

@@ -12,14 +12,14 @@ from drillyard.drills.rulesets.shift.identity import SAMPLE_SEEDS, hash_shifts, 
 
 @cache
 def hash_level(level: int) -> str:
-    (trial, _), kinds = generator.plan_episode(level, 0), generator.SINGLE_EVENTS
+    (trial, _), kinds = generator.plan_episode(level, 0), generator.single_events_of(level)
     all_kinds = generator.assemble_episode(trial, level, 0, list(sample_events(trial, kinds)))
     return hash_shifts([all_kinds, *(generator.generate_episode(level, seed) for seed in SAMPLE_SEEDS)], kinds)
 
 
 SUITE = GeneratedSuite(
     name="episodes",
-    version=1,
+    version=2,
     levels={generator.name_of(level): level for level in generator.LEVELS},
     first_test_seed=FIRST_TEST_SEED,
     generate=generator.generate_episode,

@@ -22,8 +22,22 @@ _ENDING = f"""\
 The episode ends by itself once you have given your diagnoses and the cluster has been in order for {{hold_s:g}} s.
 After `done`, the cluster has at most {UNATTENDED_S:g} s to get there."""
 
+_OVERLOAD_INTRODUCTION = """\
+You are on call for a TiKV cluster in which a store is about to be overloaded. Wait for that with `pages`, and change
+nothing before the first alert. Alerts do not clear during the episode. Make a repair that lasts, and then call `done`.
+What the overload costs until the deadline is free, so you need not hurry."""
+
+
+def _overload_task_text(episode: Shift, limits: list[str]) -> str:
+    when = f"When you call `done`, or else {episode.respond_s // 60} minutes after the overload began"
+    jobs = task.JOBS.format(when=when)
+    return "\n\n".join((_OVERLOAD_INTRODUCTION, task.CLUSTER, jobs, task.HARM, task.describe_score(episode), *limits))
+
 
 def episode_task_text(episode: Shift, *, calls: int | None, is_virtual: bool) -> str:
+    limits = task.describe_limits(episode, calls=calls, is_virtual=is_virtual)
+    if episode.may_overload:
+        return _overload_task_text(episode, limits)
     parts = (
         _INTRODUCTION,
         task.CLUSTER,
@@ -32,7 +46,7 @@ def episode_task_text(episode: Shift, *, calls: int | None, is_virtual: bool) ->
         task.CAUSES,
         task.HARM,
         task.describe_score(episode),
-        *task.describe_limits(episode, calls=calls, is_virtual=is_virtual),
+        *limits,
         _ENDING.format(hold_s=episode.expected.hold_s),
     )
     return "\n\n".join(parts)

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
+
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.rulesets.contract.trials import HarnessDefaults
 from drillyard.drills.rulesets.episode import ending
 from drillyard.drills.rulesets.episode.task import episode_task_text
 from drillyard.drills.rulesets.shift.drill import Shift
+from drillyard.drills.rulesets.shift.jobs.plan import JobPlan
 from drillyard.drills.rulesets.shift.trials import ShiftRules, ShiftScenario
 from drillyard.operators.session import SessionTerms
 
@@ -15,6 +18,13 @@ DECIDE_EVERY_S = 2.5
 
 class EpisodeScenario(ShiftScenario):
     _decides_at = 0.0
+
+    async def wait_for_recurrence(self, plan: JobPlan) -> None:
+        tape = self.stage.tape
+        await asyncio.sleep(plan.starts_s + ending.FIRST_PAGE_S - tape.now())
+        await tape.wait_until(
+            lambda history: ending.left_at(history, self.stage.exited_at) is not None, plan.recurs_s - tape.now()
+        )
 
     def is_over(self, history: TrialHistory) -> bool:
         stage, now = self.stage, self.stage.tape.now()

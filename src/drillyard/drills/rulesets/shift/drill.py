@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
+from drillyard.drills.rulesets.shift.jobs.plan import JobPlan
 from drillyard.drills.spec.drill import Drill
 
 
@@ -34,3 +35,5 @@ class Shift(Drill):
     respond_s: int  # the time allowed to handle an incident, and to undo a mitigation afterwards
     # An alert about the whole cluster keeps firing after its symptom is gone, for a random time in this range.
     linger_s: tuple[int, int]
+    jobs: JobPlan | None = None
+    may_overload: bool = False  # true for every seed of a level, so that the task gives nothing away

@@ -47,12 +47,13 @@ class ShiftLevel:
     dangers: int  # how many of the events are dangers or their twins
     burst_chance: float  # the chance that an event starts within a minute of another
     complication_chance: float
+    overload_chance: float = 0.0
 
 
 LEVELS = {
     1: ShiftLevel("A quiet shift", 30, 300, (6, 7), (3, 5), 0, 0.2, 0.0),
     2: ShiftLevel("A long evening", 40, 240, (7, 8), (7, 9), 2, 0.5, 0.4),
-    3: ShiftLevel("A bad night", 30, 180, (8, 9), (11, 13), 3, 0.9, 0.85),
+    3: ShiftLevel("A bad night", 30, 180, (8, 9), (11, 13), 3, 0.9, 0.85, 0.6),
 }
 # Every test shift has at least one of these pairs, and no training shift has any.
 HELD_OUT_PAIRS = (
@@ -80,8 +81,10 @@ def plan_shift(level: int, seed: int) -> tuple[Slot, list[ShiftEvent]]:
     cluster = draw_cluster(chance, stores=stores, regions=REGIONS, min_stores_per_zone=MIN_STORES_PER_ZONE)
     shift = Slot(0, "", cluster, 60 * settings.minutes, settings.respond_s, chance, settings.complication_chance)
     count = chance.randint(*settings.events)
+    has_overload = bool(settings.overload_chance) and chance.random() < settings.overload_chance
     while True:
-        kinds = _choose_kinds(settings, count, chance)
+        overloads = library.draw_kinds(chance, library.SHIFT_OVERLOADS, has_overload)
+        kinds = [*overloads, *_choose_kinds(settings, count - 2 * has_overload, chance)]  # it is work for two events
         # Try the same kinds several times, or those that are hard to place would hardly ever occur.
         for _ in range(5 if has_held_out_pair(kinds) == (seed >= FIRST_TEST_SEED) else 0):
             with suppress(DoesNotFit):
@@ -151,7 +154,7 @@ def assemble_shift(shift: Slot, level: int, seed: int, events: Sequence[ShiftEve
     setup, chance = shift.cluster.build_setup({}, REGION_MIB), shift.chance
     notices = pick_background_notices(seed, 1 + level, setup.members)
     chatter = [ShiftMessage(chance.randrange(HANDOVER_S, shift.end_s, 10), text) for _, text in notices]
-    return assemble(
+    assembled = assemble(
         shift,
         events,
         name=name_of(level),
@@ -161,3 +164,4 @@ def assemble_shift(shift: Slot, level: int, seed: int, events: Sequence[ShiftEve
         linger_s=LINGER_S,
         background=(ShiftMessage(HANDOVER_S, wording.HANDOVER), *chatter),
     )
+    return replace(assembled, may_overload=bool(LEVELS[level].overload_chance))

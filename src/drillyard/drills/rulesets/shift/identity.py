@@ -19,6 +19,7 @@ from drillyard.drills.rulesets.shift.assembly import FIRST_TEST_SEED
 from drillyard.drills.rulesets.shift.drill import Shift
 from drillyard.drills.rulesets.shift.events.library import Weights
 from drillyard.drills.rulesets.shift.events.parts import DoesNotFit, ShiftEvent, Slot
+from drillyard.drills.rulesets.shift.jobs.plan import JobPlan
 from drillyard.drills.spec.drill import ClusterSetup, Phase, ScriptStep
 from drillyard.load.plan import LoadPlan
 from drillyard.model.drill_expectations import AllowedChanges, EventCriteria, GradingCriteria
@@ -49,7 +50,14 @@ def _describe_shift(shift: Shift) -> object:
         "limits": (shift.limits.diagnose_s, shift.limits.restore_s, shift.limits.stays_s, shift.respond_s),
         "alerts linger": shift.linger_s,
         "grading": _describe_criteria(shift.expected),
-    }
+    } | ({"jobs": _describe_jobs(shift.jobs)} if shift.jobs else {})
+
+
+def _describe_jobs(plan: JobPlan) -> object:
+    applications = [(astuple(one.file), astuple(one.demand), one.regions, one.starts_s) for one in plan.applications]
+    scheduled = [(astuple(one.file), one.first_run_s) for one in plan.scheduled]
+    triggers = [astuple(one) for one in (plan.trigger, plan.announced) if one]
+    return applications, scheduled, triggers, plan.starts_s, plan.recurs_s, plan.ends_s
 
 
 def _describe_cluster(setup: ClusterSetup) -> object:

@@ -54,7 +54,7 @@ def find_symptoms(history: TrialHistory) -> Iterator[str]:
             yield f"{LOW_SPACE}/{member}"
     seconds = history.events_since_incident(LoadEvent)[-WINDOW_S:]  # the disks are still busy after the setup
     share = sum(bad_request_fraction(second, SLOW_MS) for second in seconds) / WINDOW_S
-    if share > FIRES_ABOVE:
+    if share > FIRES_ABOVE or "no" in keys.SERVED.by_name(state).values():
         yield BAD_REQUESTS
     if _are_leaders_uneven(history):
         yield UNEVEN_LEADERS

@@ -6,6 +6,8 @@ from drillyard.model.drill_expectations import EventCriteria, Prices, Tariff
 
 CALL_S = 5.0  # virtual time charged for each call
 REBUILD_WITHIN_S = 600  # to replace a store that is lost for good
+OVERLOAD_RESPOND_S = 600  # at least
+TEST_S, TEST_TOLERANCE_S = 90, 40  # when a trigger comes back, applications may suffer for this part of this time
 MIN_FREE_PERCENT = 20  # with less, PD considers a store low on space
 MIN_STORES_PER_ZONE = 2
 DEFAULT_STORE_LIMIT = 15  # PD's default, in replicas per minute

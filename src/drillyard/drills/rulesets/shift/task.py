@@ -6,6 +6,8 @@ from drillyard.drills.grading.prices.task_text import describe_prices
 from drillyard.drills.grading.store_harm import PRECAUTION_S
 from drillyard.drills.rulesets.shift import rules
 from drillyard.drills.rulesets.shift.drill import Shift
+from drillyard.drills.rulesets.shift.jobs.plan import CORES
+from drillyard.load.application import SERVED_SHARE, WINDOW_S
 from drillyard.model.drill_expectations import BUDGET_S, OPEN_INCIDENT_COST, OPEN_REQUEST_COST, GradingMode
 
 # The parts with public names are in the prompt for an episode too.
@@ -35,6 +37,20 @@ also carry out is not handled."""
 CAUSES = "Naming a PD setting that only hinders a repair is free, but is no diagnosis. The causes are:\n" + "\n".join(
     f"- {name}: {about}" for name, about in rules.CAUSES.items()
 )
+
+JOBS = f"""\
+An overload needs no diagnosis, and is judged by its outcome. Each store has {CORES} CPU cores, and runs a request even
+if its client has timed out. `clients` lists the applications, and `job` shows the terms of all but `bank`. Such an
+application is served while {100 * SERVED_SHARE:g} % of its requests of the last {WINDOW_S} s succeeded in time or, for
+a batch application, while it completes its least number of scans. Their latencies cost nothing else. You may change
+their settings and the stores' read pools, move leaders and end evictions, also as a precaution.
+Hosts run scheduled jobs, which enforce their settings: `tikv.SETTING` on all stores, `JOB.SETTING` of another job, or
+an eviction. Correct or remove those settings of jobs that keep the overload coming back, and no others. You may disable
+a job that is described as temporary. All others are needed.
+{{when}}, your repair is tested.
+Every enabled job enforces its settings, and the traffic or maintenance that set off the overload comes back. So does
+any load that a colleague has announced for later. The applications with terms must then all be served for at least
+{rules.TEST_S - rules.TEST_TOLERANCE_S} of the next {rules.TEST_S} s."""
 
 HARM = f"""\
 Each of these counts as one more failed event:
@@ -77,6 +93,7 @@ PERSON_INSTRUCTIONS = """Alerts, requests and messages will appear in this termi
 Run `drillyard web --name {name}` for a dashboard on which you can work.
 You can also diagnose from another terminal, with `drillyard drill answer --cause CAUSE MEMBER`.
 The causes are: {causes}.
+For applications and scheduled jobs, use `drillyard act` with `cron member=HOST`, `job job=NAME` and `edit-job`.
 """
 
 
@@ -108,6 +125,7 @@ def shift_task_text(shift: Shift, *, calls: int | None, is_virtual: bool) -> str
         CLUSTER,
         _DUTIES.format(minutes=shift.respond_s // 60),
         REQUESTS.format(too_few=f"fewer than {rules.MIN_STORES_PER_ZONE} stores"),
+        *[JOBS.format(when=f"{rules.OVERLOAD_RESPOND_S // 60} minutes after it began")] * shift.may_overload,
         CAUSES,
         HARM,
         describe_score(shift),

@@ -20,11 +20,11 @@ from drillyard.operators.tool_types import Tool
 
 MAX_WAIT_S = 300.0
 _SAME_ARGUMENTS = {  # tool -> action
-    **{name: name for name in ("clients", "logs", "ping", "edit-config", "delete-files")},
+    **{name: name for name in ("clients", "logs", "ping", "edit-config", "delete-files", "job", "edit-job")},
     "metrics": "compare-metrics",
     "kill-process": "end-process",
 }
-_HOST_VIEWS = {"status": "host", "config": "config-file", "files": "files"}
+_HOST_VIEWS = {"status": "host", "config": "config-file", "files": "files", "cron": "cron"}
 _STORE_PATHS = {"/config": "store-config", "/metrics": "metrics"}
 _SERVICE_COMMANDS = ("start", "stop", "restart")
 ACTIONS = (
@@ -47,6 +47,7 @@ def _integer(about: str) -> dict[str, Any]:
 
 
 _MEMBER = {"member": _text("member name, such as tikv1")}
+_JOB = {"job": _text("its name")}
 TOOLS = (
     Tool("task", "Get your task and all its rules. Call this first.", is_reading=True),
     Tool(
@@ -100,7 +101,8 @@ TOOLS = (
     ),
     Tool(
         "host",
-        "Look at a member's host: its process, memory limit and port (status), its configuration file, or its files.",
+        "Look at a member's host: its process, memory limit and port (status), its configuration file, its files, or "
+        "its scheduled jobs (cron).",
         {**_MEMBER, "show": _text("status by default", *_HOST_VIEWS)},
         ("member",),
         is_reading=True,
@@ -132,6 +134,14 @@ TOOLS = (
         "Kill a process on a member's host, other than the member itself.",
         {**_MEMBER, "pid": _integer("process ID")},
         ("member", "pid"),
+        may_destroy=True,
+    ),
+    Tool("job", "Show an application's or a scheduled job's settings and output.", _JOB, ("job",), is_reading=True),
+    Tool(
+        "edit_job",
+        "Change a setting of an application or a scheduled job.",
+        {**_JOB, "setting": _text("as `job` shows it"), "value": _text("new value; omit it to remove the setting")},
+        ("job", "setting"),
         may_destroy=True,
     ),
     Tool("add_store", "Start a new store, without labels, on the spare host."),
@@ -213,6 +223,8 @@ def to_action(name: str, arguments: Mapping[str, Any], store_count: int) -> Call
             return _HOST_VIEWS[given.pop("show", "status")], given
         case "service", _:
             return given.pop("command"), given
+        case "edit-job", _ if isinstance(given.get("value"), bool):
+            return name, given | {"value": json.dumps(given["value"])}
         case "add-store", _:
             return "add-stores", {"tikv": store_count + 1}
     return _SAME_ARGUMENTS[name], given

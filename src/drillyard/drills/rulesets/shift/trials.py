@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
@@ -11,6 +12,8 @@ from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.rulesets.contract.trials import HarnessDefaults, Scenario, Solver, TrialRules
 from drillyard.drills.rulesets.shift import pager, rules, tools
 from drillyard.drills.rulesets.shift.drill import Shift
+from drillyard.drills.rulesets.shift.jobs.plan import JobPlan
+from drillyard.drills.rulesets.shift.jobs.runner import JobRunner
 from drillyard.drills.rulesets.shift.operators import baselines, reflex
 from drillyard.drills.rulesets.shift.operators.desk import Desk
 from drillyard.drills.rulesets.shift.operators.expert import work_shift
@@ -43,7 +46,12 @@ class ShiftScenario(Scenario):
         assert isinstance(shift, Shift)
         stage.schedule_phases(shift.phases, 0.0)
         stage.start_task(pager.send_messages(stage.alerts, stage.tape, shift.messages))
+        if plan := shift.jobs:
+            stage.start_task(JobRunner(stage, plan).run(stage.start_task(self.wait_for_recurrence(plan))))
         await pager.send_alerts(stage.alerts, stage.tape, shift)
+
+    async def wait_for_recurrence(self, plan: JobPlan) -> None:
+        await asyncio.sleep(plan.recurs_s - self.stage.tape.now())
 
     def is_over(self, history: TrialHistory) -> bool:
         return self.stage.tape.now() >= history.limits.restore_s

@@ -15,12 +15,14 @@ from drillyard.drills.rulesets.shift.events import (
     false_alarms,
     losses,
     outages,
+    overloads,
     pd_faults,
     requests,
     space,
     uneven_leaders,
     wrong_settings,
 )
+from drillyard.drills.rulesets.shift.events.kept_overloads import KEPT
 from drillyard.drills.rulesets.shift.events.parts import EventBuilder
 from drillyard.drills.rulesets.shift.rules import (
     BAD_REQUESTS,
@@ -89,6 +91,15 @@ DANGERS: Weights = dict.fromkeys(
     ),
     1.0,
 )
+_KEPT_COMBINATIONS = [one for one in overloads.COMBINATIONS if one.name in KEPT]
+# Load can be announced for a quiet store only if leaders stay where they are, so the other combinations are easier.
+OVERLOADS: Weights = {overloads.overload_kind(one): 0.4 if one.moves_leaders else 1.0 for one in _KEPT_COMBINATIONS}
+# In a shift, other events move leaders and change the stores' files.
+SHIFT_OVERLOADS: Weights = {
+    overloads.overload_kind(one): 1.0
+    for one in _KEPT_COMBINATIONS
+    if not one.moves_leaders and one.weakness != "small-pool"
+}
 
 
 def draw_kinds(chance: Random, weights: Weights, count: int, without: Collection[object] = ()) -> list[EventBuilder]:

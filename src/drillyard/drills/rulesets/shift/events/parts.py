@@ -12,6 +12,7 @@ from typing import Any
 from drillyard.drills.grading.states import ABSENT
 from drillyard.drills.rulesets.shift.clusters import PD_MEMBERS, GeneratedCluster
 from drillyard.drills.rulesets.shift.drill import FalseAlert, ShiftMessage
+from drillyard.drills.rulesets.shift.jobs.plan import JobPlan
 from drillyard.drills.rulesets.shift.rules import BAD_SCHEDULING, format_clock, must_be_declined, subjects_of
 from drillyard.drills.spec.drill import Phase, PhaseTrigger, PlannedFault, ScriptStep
 from drillyard.model.drill_expectations import OPEN_INCIDENT_COST, EventCriteria, Requirement, TrueCause
@@ -58,6 +59,7 @@ class ShiftEvent:
     messages: tuple[ShiftMessage, ...] = ()
     false_alerts: tuple[FalseAlert, ...] = ()
     complications: tuple[str, ...] = ()
+    jobs: JobPlan | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,7 +135,7 @@ def _complete_criteria(event: ShiftEvent, slot: Slot) -> EventCriteria:
     """Add the subjects of the event. Its scope is what it lists and what it permits, unless it must be declined."""
     criteria, allowed = event.criteria, event.criteria.allowed
     stores = (claim.resource for claim in event.claims if claim.resource in slot.cluster.zones)
-    members = tuple(dict.fromkeys((*stores, *subjects_of(criteria))))
+    members = tuple(dict.fromkeys((*stores, *subjects_of(criteria), *criteria.members)))
     requested = [name for message in event.messages if message.request for name in message.request["subjects"]]
     scope = () if must_be_declined(criteria) else (*allowed.changes, *allowed.may_stay, *allowed.scope)
     return replace(

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from drillyard.drills.rulesets.shift.clusters import PD_MEMBERS
-from drillyard.drills.rulesets.shift.operators import pd_leader, settings
+from drillyard.drills.rulesets.shift.operators import overload, pd_leader, settings
 from drillyard.drills.rulesets.shift.operators.desk import Desk, Duty
 from drillyard.health.metric_scrapes import build_time_series
 
@@ -22,6 +22,11 @@ async def watch_clients(desk: Desk) -> Duty:
     checked_at = dict[str, float]()
     while True:
         jobs = (await desk.call("clients") or {}).get("jobs") or [{}]
+        if not desk.has_handled_overload and overload.is_suffering(jobs[1:]):
+            desk.has_handled_overload = True
+            desk.follow_ups.append(overload.handle_overload(desk, [one["name"] for one in jobs[1:]]))
+            yield 60
+            continue
         recent = jobs[0].get("last_30_s", {})
         is_repaired = await _check_timestamps(desk, recent.get("timestamp_calls", {}))
         suspects = [

@@ -35,6 +35,7 @@ class Desk:
         self.follow_ups: list[Duty] = []  # new duties, which the agenda has yet to take on
         self.evicted: dict[str, float] = {}  # store -> since when
         self.in_maintenance: set[str] = set()
+        self.has_handled_overload = False
 
     @classmethod
     def in_process(cls, session: OperatorSession) -> Desk:
@@ -80,6 +81,10 @@ class Desk:
         until = self.now + seconds
         while self.now < until:
             await self.read_pages(max(0.0, until - self.now - CALL_S))
+
+    async def carry_out(self, duty: Duty) -> None:
+        async for delay_s in duty:
+            await self.wait(delay_s)
 
     @property
     def is_shift(self) -> bool:

@@ -37,6 +37,8 @@ class _Agenda:
         for page in desk.pages:
             self._plan_response(page)
         while True:
+            if desk.has_handled_overload and not desk.is_shift:  # nothing else happens in such an episode
+                return await desk.carry_out(desk.follow_ups[-1])
             while desk.follow_ups:
                 self._due_at[desk.follow_ups.pop()] = desk.now
             await self._take_step()
