@@ -12,14 +12,15 @@ from drillyard.drills.trial.tape_file import parse
 from drillyard.model.state.entry import When
 from drillyard.model.state.lookup import ENTRIES, find_entry, is_setting
 from tools.record_tapes import stored_tapes, tape_path
+from tools.shifts.tapes import SUFFIX, TAPES
 
 TEMPLATE = catalogue.TEMPLATE.read_text()
 
 
 def test_stored_tapes_have_only_known_keys_and_every_derived_one():
     found = set()
-    for name in stored_tapes():
-        found |= StateHistory(parse(lzma.decompress(tape_path(name).read_bytes()).decode().split("\n"))).last.keys()
+    for path in (*map(tape_path, stored_tapes()), TAPES / f"episode-4-obvious-repair{SUFFIX}"):
+        found |= StateHistory(parse(lzma.decompress(path.read_bytes()).decode().split("\n"))).last.keys()
     assert [key for key in found if not find_entry(key)] == []
     assert {entry for entry in ENTRIES if entry.when is When.FROM_TAPE} <= {find_entry(key)[0] for key in found}
 

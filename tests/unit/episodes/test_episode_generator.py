@@ -9,7 +9,7 @@ from drillyard.drills.rulesets.episode.generator import LEVELS, SINGLE_EVENTS, g
 from drillyard.drills.rulesets.episode.sources import SUITE
 from drillyard.drills.trial.options import build_session_terms
 
-HASHES = {1: "ddc3e7c14c54", 2: "5cb05f026931", 3: "b98b8e5375b7", 4: "5f7fed66d27c"}
+HASHES = {1: "ddc3e7c14c54", 2: "5cb05f026931", 3: "b98b8e5375b7", 4: "fb15cb03300e"}
 
 
 @pytest.mark.parametrize("level", LEVELS)

@@ -19,7 +19,7 @@ from drillyard.load.pacing import LoadPacer
 from drillyard.runtimes.contract import UpRequest
 
 pytestmark = pytest.mark.parametrize("level", LEVELS)
-HASHES = {1: "af9773734568", 2: "83310a7d262d", 3: "3b77cb2db2c6"}
+HASHES = {1: "af9773734568", 2: "83310a7d262d", 3: "cca403b1386d"}
 
 
 @cache

@@ -72,7 +72,7 @@ def test_a_bad_call_names_its_problem(tool, arguments, problem):
 @pytest.mark.parametrize("dialect", DIALECTS)
 def test_the_tools_are_few_and_short_in_every_dialect(dialect):
     listed = [DIALECTS[dialect](tool) for tool in shift_tools.TOOLS]
-    assert len(listed) == 16
+    assert len(listed) == 18
     assert len(str(listed)) < 8000
 
 

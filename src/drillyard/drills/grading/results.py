@@ -94,6 +94,11 @@ class Grade:
     events: tuple[EventGrade, ...] = ()  # only for a trial that is graded event by event
     reward: float | None = None  # for training, from -1 to 1; None for a void trial
 
+    @property
+    def has_milestones(self) -> bool:
+        """False if the trial has no single time at which it was diagnosed or restored."""
+        return not self.events
+
 
 @dataclass(frozen=True, slots=True)
 class TrialOutcome:

@@ -207,8 +207,8 @@ def summarise_grades(trials: Sequence[tuple[GroupKey, Grade]]) -> Campaign:
     groups = group_values((key, grade) for key, grade in trials if not is_excluded(grade))
     counted = [grade for group in groups.values() for grade in group]
     passed = sum(one.result is GradeResult.PASSED for one in counted)
-    graded_by_event = {key.drill for key, grade in trials if grade.events}
-    timed = [grade.clocks for key, group in groups.items() if key.drill not in graded_by_event for grade in group]
+    untimed = {key.drill for key, grade in trials if not grade.has_milestones}
+    timed = [grade.clocks for key, group in groups.items() if key.drill not in untimed for grade in group]
     times = {name: _collect_times([one.since_effect(get(one)) for one in timed]) for name, get in CLOCKS.items()}
     void = sum(grade.result is GradeResult.VOID for _, grade in trials)
     return Campaign(passed, len(counted), void, times, groups)

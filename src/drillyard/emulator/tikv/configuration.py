@@ -78,6 +78,12 @@ def _parse_api_version(value: Any) -> int:
 _POSITIVE_COUNT = flags.positive(flags.parse_int)
 _POSITIVE_DURATION = flags.positive(flags.parse_duration)
 
+_POOL_KEYS = (  # these have an effect only if requests have a nominal cost
+    ConfigKey("storage.scheduler-worker-pool-size", 2, _POSITIVE_COUNT),
+    ConfigKey("storage.scheduler-pending-write-threshold", 100 << 20, flags.parse_size),
+    ConfigKey("readpool.unified.max-thread-count", 4, _POSITIVE_COUNT),
+    ConfigKey("readpool.unified.max-tasks-per-worker", 2000, _POSITIVE_COUNT),
+)
 KEYS = (
     ConfigKey("server.addr", None, _parse_optional_address),
     ConfigKey("server.advertise-addr", None, _parse_optional_address),
@@ -106,11 +112,7 @@ KEYS = (
     ConfigKey("storage.reserve-space", 64 << 20, flags.parse_size),
     ConfigKey("storage.block-cache.capacity", 4 << 20, flags.parse_size),
     ConfigKey("storage.flow-control.l0-files-threshold", 20, _POSITIVE_COUNT),
-    # These four have an effect only if requests have a nominal cost.
-    ConfigKey("storage.scheduler-worker-pool-size", 2, _POSITIVE_COUNT),
-    ConfigKey("storage.scheduler-pending-write-threshold", 100 << 20, flags.parse_size),
-    ConfigKey("readpool.unified.max-thread-count", 4, _POSITIVE_COUNT),
-    ConfigKey("readpool.unified.max-tasks-per-worker", 2000, _POSITIVE_COUNT),
+    *_POOL_KEYS,
     ConfigKey("rocksdb.rate-bytes-per-sec", 10 << 30, flags.parse_size),
     ConfigKey("rocksdb.defaultcf.write-buffer-size", 128 << 20, flags.positive(flags.parse_size)),
     ConfigKey("raft-engine.target-file-size", 128 << 20, flags.positive(flags.parse_size)),
@@ -181,7 +183,12 @@ class TikvConfig(Struct, frozen=True):
 
     @property
     def ignored_keys(self) -> tuple[str, ...]:
-        return tuple(self.others)
+        return *self.others, *(name for name in self.inactive_keys if self.keys[name] != DEFAULTS[name])
+
+    @property
+    def inactive_keys(self) -> tuple[str, ...]:
+        """The implemented settings that have no effect in this configuration."""
+        return () if self.keys["emulator.nominal-request-cost"] else tuple(key.name for key in _POOL_KEYS)
 
     @property
     def settings(self) -> StoreSettings:

@@ -68,7 +68,7 @@ class OnlineConfig:
         self._changes |= changes
         self._encoded.clear()
         self._apply(self._current)
-        return [name for name in changes if name not in _PARSERS]
+        return [name for name in changes if name not in _PARSERS or name in self._current.inactive_keys]
 
 
 def _normalise_online_key(asked: str) -> str:

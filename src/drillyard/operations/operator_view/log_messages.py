@@ -167,6 +167,7 @@ _CONFIG_ERRORS: dict[Role, tuple[tuple[str, Replacement], ...]] = {
 _ADVICE_FIELD = re.compile(r' \[fix=(?:"(?:[^"\\]|\\.)*"|[^\]]*)\]')
 _QUOTED_MESSAGE = re.compile(r'\["' + _REST)
 _GRPC_ERROR = re.compile(r'\[(\w+)="(UNAVAILABLE|DEADLINE_EXCEEDED): ((?:[^"\\]|\\.)*)"')
+_GRPC_MESSAGES = {"connection lost": "Socket closed"}
 _GRPC_WRAPPERS = {"receiver_err": "Some(RpcFailure({}))", "sink_error": "Some(RpcFinished(Some({})))"}
 _PD_FIELD = re.compile(r" \[(region|store)_(id|address)=")
 
@@ -204,7 +205,7 @@ def _format_etcd_error(error: str) -> str:
 
 def _format_grpc_error(found: re.Match[str]) -> str:
     field, code, message = found.groups()
-    message = "Socket closed" if message == "connection lost" else message
+    message = _GRPC_MESSAGES.get(message, message)
     status = f'RpcStatus {{ code: {_GRPC_CODES[code]}-{code}, message: \\"{message}\\", details: [] }}'
     wrapper = _GRPC_WRAPPERS.get(field, "Grpc(RpcFailure({}))")
     return f'[{field}="{wrapper.format(status)}"'

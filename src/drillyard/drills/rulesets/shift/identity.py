@@ -50,14 +50,18 @@ def _describe_shift(shift: Shift) -> object:
         "limits": (shift.limits.diagnose_s, shift.limits.restore_s, shift.limits.stays_s, shift.respond_s),
         "alerts linger": shift.linger_s,
         "grading": _describe_criteria(shift.expected),
-    } | ({"jobs": _describe_jobs(shift.jobs)} if shift.jobs else {})
+    } | ({"overload": _describe_overload(shift)} if shift.may_overload else {})
+
+
+def _describe_overload(shift: Shift) -> object:
+    return [event.recurs for event in shift.expected.events], shift.jobs and _describe_jobs(shift.jobs)
 
 
 def _describe_jobs(plan: JobPlan) -> object:
     applications = [(astuple(one.file), astuple(one.demand), one.regions, one.starts_s) for one in plan.applications]
-    scheduled = [(astuple(one.file), one.first_run_s) for one in plan.scheduled]
+    scheduled = [(astuple(one.file), one.first_run_s, one.report) for one in plan.scheduled]
     triggers = [astuple(one) for one in (plan.trigger, plan.announced) if one]
-    return applications, scheduled, triggers, plan.starts_s, plan.recurs_s, plan.ends_s
+    return applications, scheduled, triggers, plan.store_settings, plan.starts_s, plan.recurs_s, plan.ends_s
 
 
 def _describe_cluster(setup: ClusterSetup) -> object:

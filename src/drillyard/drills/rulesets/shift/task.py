@@ -93,7 +93,7 @@ PERSON_INSTRUCTIONS = """Alerts, requests and messages will appear in this termi
 Run `drillyard web --name {name}` for a dashboard on which you can work.
 You can also diagnose from another terminal, with `drillyard drill answer --cause CAUSE MEMBER`.
 The causes are: {causes}.
-For applications and scheduled jobs, use `drillyard act` with `cron member=HOST`, `job job=NAME` and `edit-job`.
+For applications and scheduled jobs, use `drillyard act --name {name}` with `cron`, `job` and `edit-job`.
 """
 
 
