@@ -8,9 +8,11 @@ from fnmatch import filter as matching
 from drillyard.actions.executor import ActionExecutor
 from drillyard.actions.requests import Outcome, Policy
 from drillyard.drills.trial.state_reader import WATCHED_EVERY, StateReader
+from drillyard.model.jobs import JobFile, JobFiles
 from drillyard.model.state import keys
 from drillyard.model.state.entry import PLACEHOLDER, StatePart, When
 from drillyard.model.state.lookup import ENTRIES, find_entry
+from drillyard.operations.job_files import write_jobs
 from tests.support.state_keys import sources
 
 EXAMPLE_NAMES = {"NAME": "tikv1", "KIND": "miss-peer", "LABEL": "zone", "KEY": "a"}
@@ -30,6 +32,7 @@ STORE_SCHEDULERS = {"evict-leader-scheduler": "tikv0", "grant-leader-scheduler":
 
 
 async def create_missing_keys(cluster):
+    write_jobs(cluster, JobFiles({"shop": JobFile(name="shop", about="", settings={"enabled": True})}))
     executor = ActionExecutor(cluster, Policy.ALL)
     calls = [("pd-send", {"method": "POST", "path": path, "body": json.dumps(body)}) for path, body in REQUESTS]
     calls += [("add-scheduler", {"scheduler": name, "member": store}) for name, store in STORE_SCHEDULERS.items()]

@@ -85,7 +85,6 @@ class StateReader:
             for entry, names in self._watched_entries.values()
             if entry.when is When.FULL_READ
         }
-        self._has_jobs = any(map(keys.JOB_SETTING.matches, watched))
         self._readings = 0
         self._parts: dict[str, Part] = {}  # by `StatePart`, or by member for a member's own settings
         self._names: dict[int, str] = {}  # store ID -> member name
@@ -151,7 +150,7 @@ class StateReader:
                 for setting, value in member.config.items()
             },
         }
-        if self._has_jobs and (jobs := read_jobs(self._cluster).jobs):
+        if jobs := read_jobs(self._cluster).jobs:
             found[StatePart.JOBS] = {
                 keys.JOB_SETTING.of(name, setting): _to_state_value(value)
                 for name, job in jobs.items()

@@ -74,7 +74,7 @@ class Stream:
 
 def serving(stream: Stream) -> asyncio.Task[None]:
     health = kvrpcpb.HealthFeedback(store_id=1)
-    parts: Any = MagicMock(**{"raw": Raw(), "tools.next_health_feedback.return_value": health})
+    parts: Any = MagicMock(**{"raw": Raw(), "pools": None, "tools.next_health_feedback.return_value": health})
     service = TikvService(parts, MagicMock(storage=Unmarked()), Registry())
     return asyncio.create_task(service.batch_commands(stream))  # type: ignore[arg-type]
 
