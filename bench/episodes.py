@@ -14,6 +14,7 @@ from bench.figures import Figure, Results
 from bench.plan import BenchFailed
 from drillyard import Yard
 from drillyard.campaigns.fork_server import preload_modules
+from drillyard.drills.rulesets.episode.generator import OVERLOAD_LEVEL
 from drillyard.drills.rulesets.episode.sources import SUITE
 from drillyard.model.tape import TapeEvent
 
@@ -22,12 +23,13 @@ EPISODE = Figure("episode-cpu", "CPU time of an episode with `expert`", "s", 10.
 RESET = Figure("episode-reset", "CPU time of its reset", "s", 2.0)
 MEMORY = Figure("episode-memory", "peak memory (RSS) of its process", "MB", 120.0)
 FIGURES = (EPISODE, RESET, MEMORY)
+LEVELS = [name for name, level in SUITE.levels.items() if level != OVERLOAD_LEVEL]  # overloads have another budget
 
 
 def measure(results: Results) -> None:
     """Each episode has a new process. As in `Environment`, that has imported the code before the episode begins."""
     with ProcessPoolExecutor(1, max_tasks_per_child=1) as pool:
-        for name in SUITE.levels:
+        for name in LEVELS:
             for seed in range(SUITE.first_test_seed, SUITE.first_test_seed + PER_LEVEL):
                 for figure, value in zip(FIGURES, pool.submit(_play, name, seed).result(), strict=True):
                     results.add(figure, value)
