@@ -8,20 +8,20 @@ generator, so the `clients` action lists it.
 from __future__ import annotations
 
 import asyncio
-import json
 from itertools import count
-from typing import TYPE_CHECKING, Any, BinaryIO
+from typing import TYPE_CHECKING
 
 from drillyard.access import ClusterAccess
 from drillyard.clients.calls import CallFailed
 from drillyard.faults.fault import Fault, FaultKind, FaultOption, FaultRefused, Undo
 from drillyard.faults.locks import parse_key_prefix, validate_job_name
 from drillyard.model.topology import Role
-from drillyard.system import environment, locks
+from drillyard.system import environment
 
 if TYPE_CHECKING:
     from drillyard.clients.txn import TxnClient
     from drillyard.load.pacing import OperationResult
+    from drillyard.load.progress_files import ReportLine
 
 JOB, ETCD = "job", "etcd"
 LIMITS = {"rate": 1000, "clients": 64, "keys": 100_000, "value_bytes": 16 << 20, "behind_s": 365 * 86_400}
@@ -73,12 +73,9 @@ async def _put_in_etcd(cluster: ClusterAccess, key: bytes, size: int) -> Operati
     return OperationResult(AttemptResult.OK)
 
 
-async def _run_updates(cluster: ClusterAccess, fault: Fault, lines: BinaryIO) -> None:
+async def _run_updates(cluster: ClusterAccess, fault: Fault, report: ReportLine) -> None:
     """Run updates at the configured rate until cancelled."""
     from drillyard.load.pacing import LoadStats
-
-    def report(line: dict[str, Any]) -> None:
-        lines.write(json.dumps(line).encode() + b"\n")
 
     async def run_update(client: TxnClient) -> None:
         began, key = clock.monotonic(), _build_key(prefix, next(numbers) * STRIDE % keys)
@@ -108,19 +105,14 @@ async def _run_updates(cluster: ClusterAccess, fault: Fault, lines: BinaryIO) ->
             await asyncio.gather(*(run_rounds(client, clients // groups, n * round_s / groups) for n in range(groups)))
     finally:
         reporting.cancel()
-        report({"kind": "end", "at": clock.now()})
 
 
 async def _run_job(cluster: ClusterAccess, fault: Fault, undo: Undo) -> bool:
-    from drillyard.load import progress_files
+    from drillyard.load.progress_files import reporting_progress
 
     if cluster.cluster_id == undo["cluster_id"]:
-        path = progress_files.create_load_file(
-            progress_files.loads_dir(cluster.home), progress_files.file_prefix(cluster.name), progress_files.SUFFIX
-        )
-        with locks.hold_lock(path), path.open("wb", buffering=0) as lines:
-            lines.write(progress_files.header_line(fault.target, cluster.cluster_id, cluster.clock.now()))
-            await _run_updates(cluster, fault, lines)
+        with reporting_progress(cluster.home, cluster.name, fault.target, cluster.cluster_id, cluster.clock) as report:
+            await _run_updates(cluster, fault, report)
     return True
 
 

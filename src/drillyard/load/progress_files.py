@@ -9,19 +9,20 @@ from __future__ import annotations
 import json
 import os
 import tempfile
-from collections.abc import Iterable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from drillyard.health.impact import LoadSecond
-from drillyard.system.locks import is_held
+from drillyard.system.locks import hold_lock, is_held
 from drillyard.system.waiting import CLOCK, Clock
 
 MAX_KEPT_FILES = 10  # number of files kept per suffix, not counting files in use
 SUFFIX = ".lines"
 TAIL_BYTES = 4 << 20  # how much to read from the end of a file; covers more than 20 minutes of progress lines
+ReportLine = Callable[[dict[str, Any]], None]
 
 
 def loads_dir(home: Path) -> Path:
@@ -60,6 +61,22 @@ def file_prefix(deployment: str) -> str:
 def header_line(job: str, cluster_id: int, at: float) -> bytes:
     """Return the header line of a progress file. It includes the cluster ID because cluster names can be reused."""
     return json.dumps({"kind": "job", "at": at, "name": job, "cluster_id": cluster_id}).encode() + b"\n"
+
+
+@contextmanager
+def reporting_progress(home: Path, deployment: str, job: str, cluster_id: int, clock: Clock) -> Iterator[ReportLine]:
+    """Create a job's progress file, and yield the function that appends a line. The job counts as running meanwhile."""
+    path = create_load_file(loads_dir(home), file_prefix(deployment), SUFFIX)
+    with hold_lock(path), path.open("wb", buffering=0) as lines:
+
+        def report(line: dict[str, Any]) -> None:
+            lines.write(json.dumps(line).encode() + b"\n")
+
+        lines.write(header_line(job, cluster_id, clock.now()))
+        try:
+            yield report
+        finally:
+            report({"kind": "end", "at": clock.now()})
 
 
 @dataclass(frozen=True, slots=True)

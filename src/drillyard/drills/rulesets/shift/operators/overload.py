@@ -43,7 +43,6 @@ async def handle_overload(desk: Desk, names: list[str], *, corrects_jobs: bool =
         for store in await desk.evicted_stores() if has_pinned_leaders else ():
             await desk.end_eviction(store)
         await _separate_leaders(desk, [one["terms"]["reads-regions"].split(",") for one in applications.values()])
-    if not desk.is_shift:
         await desk.attempt("done")
 
 
