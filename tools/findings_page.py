@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from drillyard.clients.pd_operators import RECENT_S
 from drillyard.health.causes.catalogue import ALL_CAUSES
 from drillyard.health.findings.disks import PD_HUNG_S
 from drillyard.health.findings.rules import RULES
@@ -44,15 +45,28 @@ so `watch` allows it 30 s, but a single `verify` reports it. `watch` makes no al
 second time within ten minutes. A PD member that stays up but fails requests on and off is reported after at most two
 minutes per PD member.
 
+## Removing a store
+
+While PD moves the replicas off a store that is being removed, the health checks pass and `store-offline` is a warning.
+The removal counts as progressing if a replica left the store in the last {RECENT_S // 60} minutes, or if a move is
+running and none has failed in that time. Otherwise `verify` fails, and the finding gives the reason.
+
+## Rules that were not checked
+
+If the servers do not provide what a rule needs, `verify` prints a line that starts with `not checked`, and `--json` has
+the field `not_checked`. This does not affect the exit code. For example, TiKV and PD report no memory limit before
+version 8.1.
+
 ## What Drillyard reads
 
-Drillyard reads PD's API, and every member's metrics and settings. Each store also forwards an empty request to
+Drillyard reads PD's API, the temporary settings in PD's etcd, and every member's metrics and settings.
+Each store also forwards an empty request to
 one or two other stores, and some to the PD leader, which measures those links. With more than 16 stores, a store whose
 only tested link is slow tests up to three more. On a cluster that Drillyard runs, it also reads logs, data directories
 and the results of its load generators.
 
 If a store has ever been slow or has rejected requests, its metrics are read again about {WINDOW_S:g} s later, and only
-the change counts. A PD member with signs of a slow disk is watched until its next fsync, for at most
+the change counts. A PD member with signs of a slow disk is watched for one or two fsyncs, for at most
 {PD_HUNG_S:g} s.
 
 ## Rules
@@ -68,6 +82,9 @@ LIMITS = f"""
 - Locks are scanned only if all members run. With more than {MAX_LOCK_SCAN_REGIONS} regions, the scan covers the
   {MAX_SUSPECT_REGIONS} regions in which the stores report the oldest resolved timestamps. Emulated stores report none.
 - TiDB's `tidb_gc_life_time` cannot be read without SQL, so a value of more than two days is reported as `gc-off`.
+- `repair-off` does not cover an online unsafe recovery, during which PD suspends scheduling until it ends or times out.
+- `stores-uneven` compares only stores with the same labels, apart from the narrowest location label. It does not read
+  placement rules, which may intend the difference.
 - Of several failed health checks, only the first is diagnosed. The rules above apply regardless.
 - Thread pools are measured only on stores that are read twice. Real stores update RocksDB's stall time every 10 s, so
   most readings miss it; flow control, which replaces those stalls by default, is always visible.

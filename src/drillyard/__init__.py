@@ -43,6 +43,7 @@ _EXPORTS = {  # module -> the public names that it defines
     "api": (
         "Cluster",
         "ClusterFinding",
+        "UncheckedRule",
         "Severity",
         "Connection",
         "DEFAULT_NAME",

@@ -44,6 +44,7 @@ from drillyard.errors import StartRefused as StartRefused
 from drillyard.errors import WrongState as WrongState
 from drillyard.api.cluster_handle import Cluster as Cluster
 from drillyard.health.findings.finding import ClusterFinding as ClusterFinding
+from drillyard.health.findings.finding import UncheckedRule as UncheckedRule
 from drillyard.health.findings.finding import Severity as Severity
 from drillyard.operations.status import Connection as Connection
 from drillyard.api import DEFAULT_NAME as DEFAULT_NAME

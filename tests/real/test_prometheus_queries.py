@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from drillyard.model.deployment import TiFlashStore
 from drillyard.monitoring.panels import CLUSTER_PANELS
 from drillyard.monitoring.rules import alert_rules
 
@@ -26,14 +27,17 @@ CASES = {  # (leader count per scraped store, or None if it is down; expected al
 Series = dict[str, object]
 
 
-def series_of(release: str, leaders: tuple[int | None, ...]) -> Series:
+def series_of(release: str, leaders: tuple[int | None, ...], tiflash: int = 0) -> Series:
     series: Series = {'up{job="pd"}': 1, 'etcd_server_is_leader{job="pd"}': 1}
     for kind, each in {"store_up_count": 1, "store_serving_count": 1, "leader_count": 2, "region_count": 6}.items():
         for pd in ("pd0", "pd1"):  # both export the metric just after a leader change
             labels = f'instance="{pd}", type="{kind}"'
+            on_tiflash = 0 if kind == "leader_count" else tiflash * each
             if release == "8.1":
-                series[f"pd_cluster_status{{{labels}}}"] = 3 * each
+                series[f"pd_cluster_status{{{labels}}}"] = 3 * each + on_tiflash
+                series[f'pd_scheduler_store_status{{{labels}, store="90"}}'] = on_tiflash
             else:
+                series[f'pd_cluster_status{{{labels}, engine="tiflash", store="90"}}'] = on_tiflash
                 series |= {f'pd_cluster_status{{{labels}, engine="tikv", store="{n}"}}': each for n in range(3)}
     for number, led in enumerate(leaders):
         labels = f'job="tikv", member="tikv{number}"'
@@ -87,7 +91,18 @@ def test_rules_and_panels_mean_the_same(release: str, tmp_path: Path) -> None:
         PANELS["Slow score"]: {'{member="tikv0", tidb_cluster="c"}': 7},
     }
     tests.append(scenario("panels", series, panels))
-    (tmp_path / "rules.yaml").write_text(alert_rules(5))
+    check_rules(tmp_path, alert_rules(5), tests)
+
+
+@pytest.mark.parametrize("release", ["8.1", "8.5.5"])
+def test_tiflash_changes_no_alert(release: str, tmp_path: Path) -> None:
+    tests = [scenario(name, series_of(release, led, 1), firing(alerts)) for name, (led, alerts) in CASES.items()]
+    known = [TiFlashStore("tiflash-90", "flash:3930", "Up")] if release == "8.1" else []
+    check_rules(tmp_path, alert_rules(5, known), tests)
+
+
+def check_rules(tmp_path: Path, rules: str, tests: list[dict[str, object]]) -> None:
+    (tmp_path / "rules.yaml").write_text(rules)
     (tmp_path / "test.yaml").write_text(
         json.dumps({"rule_files": ["rules.yaml"], "evaluation_interval": "5s", "tests": tests})
     )

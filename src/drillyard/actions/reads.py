@@ -123,9 +123,8 @@ async def config(cluster: ClusterAccess) -> Any:
     `pd-send POST /config?ttlSecond=0`.
     """
     shown, temporary = await cluster.pd.config(), {}
-    if not cluster.deployment.is_attached:  # skipped on attached clusters, because reading etcd requires a POST
-        with suppress(DrillyardError):
-            temporary = await cluster.temporary_settings()
+    with suppress(DrillyardError):
+        temporary = await cluster.temporary_settings()
     return shown | {"temporary": temporary} if temporary else shown
 
 

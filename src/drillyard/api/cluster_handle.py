@@ -18,7 +18,7 @@ from drillyard.api.action_methods import ActionMethods
 from drillyard.errors import Misuse, RuntimeRefusal
 from drillyard.health.causes.cause import Cause
 from drillyard.health.finding_report import as_concerns
-from drillyard.health.findings.finding import ClusterFinding
+from drillyard.health.findings.finding import ClusterFinding, UncheckedRule
 from drillyard.health.report import Diagnosis, DownReport, MemberRow, Report, ResetReport
 from drillyard.inputs.quantities import Duration, parse_timeout, parse_whole_seconds
 from drillyard.model.deployment import Operation
@@ -51,13 +51,15 @@ class Cluster(ActionMethods):
     """A handle for inspecting and operating one cluster.
 
     Every action of `drillyard act` is also available as a method, and runs without asking for consent. The attribute
-    `report` holds the result of the latest health check, or None if there has been none.
+    `report` holds the result of the latest health check, or None if there has been none. `unchecked` holds the rules
+    that the latest call of `findings` could not apply to these servers.
     """
 
     def __init__(self, scope: OperationContext, name: str, report: Report | None = None) -> None:
         self._scope = scope
         self.name = name
         self.report = report
+        self.unchecked: tuple[UncheckedRule, ...] = ()
 
     def _access(self) -> ClusterAccess:
         return self._scope.open_cluster(self.name)
@@ -92,11 +94,12 @@ class Cluster(ActionMethods):
         This includes problems that fail no check, such as disabled replica repair. The result of the checks is stored
         in `report`. There are no findings during a trial.
         """
-        from drillyard.operations.findings import collect_findings
+        from drillyard.operations.findings import apply_rules
 
         async with self._access() as cluster:
             self.report = await up.verify(cluster, None if wait_s is None else parse_timeout(wait_s, "wait_s"))
-            return await collect_findings(cluster, self.report.trouble)
+            findings, self.unchecked = await apply_rules(cluster, self.report.trouble)
+            return findings
 
     async def concerns(self) -> tuple[Cause, ...]:
         """Return the findings other than the cause of a failed health check. `findings` gives more detail."""

@@ -20,6 +20,7 @@ from drillyard.clients import calls, response_parsing
 from drillyard.clients.calls import CallFailed, Dial
 from drillyard.clients.http import HttpClient
 from drillyard.clients.pd_requests import (
+    MICROSERVICES,
     RETRY_S,
     RETRY_TIMEOUT_S,
     PdHttpError,
@@ -299,16 +300,24 @@ class PdApi:
     async def region_gauge(self, kind: str) -> int:
         """Return the length of `/regions/check/<kind>` from the PD leader's metrics. It can be 20 seconds old."""
         gauges, name = await self._gauges(), f"{kind.removesuffix('-region')}-region"
+        length, expires_at = self._long_lists.get(kind, (0, 0.0))
+        length = length if self._clock.monotonic() < expires_at else 0
+        if gauges is None:
+            return length or (await self.regions_in_check(kind)).count
         if name not in gauges:
             raise CallFailed(calls.MALFORMED, f"PD's metrics have no {name}-count")
-        length, expires_at = self._long_lists.get(kind, (0, 0.0))
-        return max(gauges[name], length if self._clock.monotonic() < expires_at else 0)
+        return max(gauges[name], length)
 
-    async def _fetch_region_gauges(self) -> dict[str, int]:
+    async def _fetch_region_gauges(self) -> dict[str, int] | None:
+        """Return None if a separate service does the scheduling. PD then leaves these gauges at 0."""
         client = self._member or await self._connect_to_leader()
         page = await client.get("/metrics", timeout_s=LARGE_READ_TIMEOUT_S)
         if page.status != 200:
             raise PdHttpError(client.address, page)
+        if b"\npd_cluster_status{" not in page.body:  # the same job exports this metric and updates the gauges
+            with suppress(PdHttpError):
+                if await self.request_once("GET", f"{MICROSERVICES}/members/scheduling"):
+                    return None
         return {name.decode(): int(float(value)) for name, value in _REGION_GAUGE.findall(page.body)}
 
     async def _connect_to_leader(self) -> HttpClient:

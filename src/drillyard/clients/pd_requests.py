@@ -26,7 +26,7 @@ from drillyard.system.waiting import Clock, Deadline
 
 API = "/pd/api/v1"
 RESOURCES = "/resource-manager/api/v1/config"  # this API responds to changes with plain text instead of JSON
-KEYSPACES = "/pd/api/v2/keyspaces"
+KEYSPACES, MICROSERVICES = "/pd/api/v2/keyspaces", "/pd/api/v2/ms"
 CALLER = "drillyard"  # identifies Drillyard in PD's audit log
 # PD 7.6 and later read `X-Caller-ID`. Older versions read `component`.
 _CALLER_HEADERS = (("X-Caller-ID", CALLER), ("component", CALLER))
@@ -58,7 +58,7 @@ class PdHttpError(CallFailed):
 @dataclass(frozen=True, slots=True)
 class PdRequest:
     method: str
-    path: str  # relative to /pd/api/v1, unless it starts with `RESOURCES` or `KEYSPACES`
+    path: str  # relative to /pd/api/v1, unless it starts with `RESOURCES`, `KEYSPACES` or `MICROSERVICES`
     body: object = None
     once: bool = False
     headers: Headers = ()
@@ -68,7 +68,7 @@ class PdRequest:
 
     @property
     def full_path(self) -> str:
-        return self.path if self.path.startswith((RESOURCES, KEYSPACES)) else API + self.path
+        return self.path if self.path.startswith((RESOURCES, KEYSPACES, MICROSERVICES)) else API + self.path
 
 
 class PdTransport(Protocol):

@@ -345,7 +345,7 @@ def _store_problems(
         yield UnmetCondition(f"{name} is not registered with PD under {member.address}", (name,))
         return
     age_s = reading.answered_at - store.last_heartbeat
-    if store.state != "Up":
+    if store.state != "Up" and store.store_id not in seen.draining:
         yield UnmetCondition(f"{name} is {store.state}, not Up ({_describe_heartbeat(store, age_s)})", (name,))
         return
     if state := describe_if_inactive(observation, name):
@@ -526,6 +526,12 @@ def _data_path_summary(seen: Observation) -> str:
     return f"a key was read; {WRITES_NOT_TESTED}" + (f": {reason}" if reason else "")
 
 
+def _stores_summary(seen: Observation) -> str:
+    stores = _format_full_count(seen.started.members_with_role(Role.TIKV), "store")
+    leaving = len((seen.cluster_answer(Probe.STORES, ObservedStores) or ObservedStores(())).draining)
+    return f"{stores} serving, {leaving} being removed" if leaving else f"{stores} Up"
+
+
 _SUMMARIES: dict[HealthCheck, Callable[[Observation], str]] = {
     HealthCheck.PROCESSES: lambda seen: (
         f"{_format_full_count(seen.started.members, 'member')} running{_format_restarts(seen)}"
@@ -535,7 +541,7 @@ _SUMMARIES: dict[HealthCheck, Callable[[Observation], str]] = {
         f"{_pd_leader_name(seen)}"
     ),
     HealthCheck.TIMESTAMPS: lambda seen: "PD issues increasing timestamps",
-    HealthCheck.STORES_UP: lambda seen: f"{_format_full_count(seen.started.members_with_role(Role.TIKV), 'store')} Up",
+    HealthCheck.STORES_UP: _stores_summary,
     HealthCheck.REPLICATED: lambda seen: f"every region has {_format_voter_count(seen)} and a leader",
     HealthCheck.DATA_PATH: _data_path_summary,
 }

@@ -99,6 +99,10 @@ class TiFlashStore:
     state: str  # the store state that PD reports
     version: str = ""
 
+    @property
+    def store_id(self) -> int:
+        return int(self.name.rpartition("-")[2])
+
 
 @dataclass(frozen=True, slots=True)
 class Deployment:

@@ -155,9 +155,14 @@ class ObservedStore:
         return self.state == "Tombstone"
 
     @property
+    def has_few_regions(self) -> bool:
+        """True if PD counts the store as roomy, whatever fraction of it is free."""
+        return self.region_count < FEW_REGIONS and self.available > FEW_REGIONS_SPACE
+
+    @property
     def is_low_on_space(self) -> bool:
         """True if the store is too full for new replicas. Mirrors PD's IsLowSpace with the default low-space-ratio."""
-        if not self.capacity or (self.region_count < FEW_REGIONS and self.available > FEW_REGIONS_SPACE):
+        if not self.capacity or self.has_few_regions:
             return False
         return self.available < self.capacity * LOW_SPACE
 
@@ -172,6 +177,7 @@ class ObservedStores:
     stores: tuple[ObservedStore, ...]  # TiKV stores only
     tiflash: tuple[ObservedStore, ...] = ()
     evicted: tuple[int, ...] = ()  # IDs of the attached stores that went down after their leaders were evicted
+    draining: tuple[int, ...] = ()  # IDs of the stores whose removal is making progress
 
 
 def store_at(stores: Iterable[ObservedStore], address: str) -> ObservedStore | None:

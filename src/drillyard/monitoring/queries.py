@@ -5,6 +5,8 @@ The `only` parameter holds extra label matchers, each followed by a comma.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 
 def pd_count_query(types: str, only: str = "") -> str:
     """Return a query for the total of the `pd_cluster_status` series whose type matches `types`.
@@ -14,6 +16,20 @@ def pd_count_query(types: str, only: str = "") -> str:
     """
     series = f'pd_cluster_status{{{only}type=~"{types}"}}'
     return f"max by (tidb_cluster) (sum by (tidb_cluster, instance) ({series}))"
+
+
+def tikv_count_query(types: str, tiflash_share: str) -> str:
+    """Like `pd_count_query`, without TiFlash. Before 8.5.5, PD has no `engine` label, so its share is subtracted."""
+    labelled, unlabelled = (pd_count_query(types, f'engine="{engine}",') for engine in ("tikv", ""))
+    return f"({labelled} or {unlabelled} - {tiflash_share})"
+
+
+def replicas_on_stores_query(store_ids: Iterable[int]) -> str:
+    """Return a query for the replicas that PD counts on these stores, which is 0 if it knows none of them."""
+    stores = "|".join(map(str, store_ids))
+    series = f'pd_scheduler_store_status{{type="region_count",store=~"{stores}"}}'
+    total = f"max by (tidb_cluster) (sum by (tidb_cluster, instance) ({series}))"
+    return f"({total} or 0 * {pd_count_query('region_count')})"
 
 
 def store_count_query(kind: str, only: str = "") -> str:

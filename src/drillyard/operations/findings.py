@@ -9,7 +9,8 @@ from drillyard.access import ClusterAccess
 from drillyard.health.causes.exit_diagnosis import find_rejected_store_id
 from drillyard.health.causes.progress import is_loading_regions
 from drillyard.health.exits import ExitedMember
-from drillyard.health.findings.finding import ClusterFinding
+from drillyard.health.findings.coverage import find_unchecked
+from drillyard.health.findings.finding import ClusterFinding, UncheckedRule
 from drillyard.health.findings.rules import find_all
 from drillyard.health.findings.survey import Survey, SurveyedHost, SurveyedMember
 from drillyard.health.report import Problem
@@ -33,9 +34,17 @@ async def collect_findings(cluster: ClusterAccess, problem: Problem | None) -> t
 
     The result is empty during a trial.
     """
+    return (await apply_rules(cluster, problem))[0]
+
+
+async def apply_rules(
+    cluster: ClusterAccess, problem: Problem | None
+) -> tuple[tuple[ClusterFinding, ...], tuple[UncheckedRule, ...]]:
+    """Return the findings as `collect_findings` does, and the rules that could not be checked."""
     if is_in_trial((await cluster.refresh()).directory):
-        return ()
-    return find_all(await survey_cluster(cluster, problem))
+        return (), ()
+    survey = await survey_cluster(cluster, problem)
+    return find_all(survey), tuple(find_unchecked(survey))
 
 
 async def survey_cluster(cluster: ClusterAccess, problem: Problem | None) -> Survey:

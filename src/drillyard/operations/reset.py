@@ -9,7 +9,7 @@ Keys are deleted from every column family that RawKV API V1 can address: `defaul
 client is still writing, the deletion is repeated until the timeout. If a store rejects the deletion, as it does with
 API V2, the reset fails.
 
-Region boundaries, IDs, timestamps, PD's configuration and the logs are not reset.
+Region boundaries, IDs, timestamps, GC safe points, PD's configuration and the logs are not reset.
 """
 
 from __future__ import annotations

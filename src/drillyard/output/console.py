@@ -22,7 +22,7 @@ from drillyard.health.finding_report import (
     split_findings,
     summarise,
 )
-from drillyard.health.findings.finding import ClusterFinding
+from drillyard.health.findings.finding import ClusterFinding, UncheckedRule
 from drillyard.health.report import (
     ClusterStatus,
     Diagnosis,
@@ -209,6 +209,11 @@ def show_verdict(report: Report, findings: Sequence[ClusterFinding]) -> None:
     else:
         details = evidence_details(main) if main else _restart_details(report.trouble)
         show_problem(restate_problem(report.trouble, main, report.deployment), details)
+
+
+def show_unchecked(rules: Iterable[UncheckedRule]) -> None:
+    for rule in rules:
+        print_line(f"not checked: {rule.cause} ({rule.reason})")
 
 
 def _restart_details(problem: Problem) -> list[tuple[str, str]]:

@@ -11,7 +11,7 @@ from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
 from drillyard.health.finding_report import as_concerns, finding_record, summarise
-from drillyard.health.findings.finding import ClusterFinding
+from drillyard.health.findings.finding import ClusterFinding, UncheckedRule
 from drillyard.health.report import (
     Diagnosis,
     DownReport,
@@ -73,6 +73,10 @@ def verification_to_json(report: Report, findings: Sequence[ClusterFinding]) -> 
     concerns = [cause_record(cause) for cause in as_concerns(findings, report.trouble)]
     parts = {"report": report_to_json(report), "findings": [finding_record(finding) for finding in findings]}
     return parts | ({"concerns": concerns} if concerns else {})
+
+
+def unchecked_to_json(rules: Sequence[UncheckedRule]) -> dict[str, Any]:
+    return {"not_checked": [asdict(rule) | {"subjects": list(rule.subjects)} for rule in rules]} if rules else {}
 
 
 def findings_summary_to_json(report: Report, findings: Sequence[ClusterFinding]) -> dict[str, Any]:

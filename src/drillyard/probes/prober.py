@@ -50,6 +50,7 @@ from drillyard.probes.leaders import REGIONS_PER_PAGE, STALE_ROUTE_BACKOFF_S, Le
 from drillyard.probes.links import LinkProbe
 from drillyard.probes.lost_quorums import LostQuorumSearch
 from drillyard.probes.readings import HANG_FAILURES, check_running, step_result, take_reading, unavailable_stores
+from drillyard.probes.removals import RemovalProbe
 from drillyard.probes.replication import LongListSamples, ReplicationProbe, is_lag_transient
 from drillyard.probes.space import SpaceProbe
 from drillyard.probes.unchanged_links import ConnectivityCache, NetworkVersion
@@ -72,7 +73,8 @@ class Prober:
     """Probes one cluster.
 
     `nonce` makes the probe key unique. `now` is the clock for timestamping probe results, and `dial` determines how
-    to connect to the members' addresses. For `network_version`, see `unchanged_links`.
+    to connect to the members' addresses. For `network_version`, see `unchanged_links`. A store that is being removed
+    counts as healthy only if `follows_removals` returns True and PD is moving its replicas.
     """
 
     def __init__(
@@ -84,6 +86,7 @@ class Prober:
         timeout_s: float = 0.5,
         dial: Dial = calls.dial_directly,
         network_version: NetworkVersion = lambda: None,
+        follows_removals: Callable[[], bool] = lambda: False,
     ) -> None:
         if len(started.members) > MANY_MEMBERS:
             environment.raise_open_files_limit()
@@ -102,6 +105,7 @@ class Prober:
         self._links = LinkProbe(self._apis, now, timeout_s, dial, network_version)
         self._health_lists = ConnectivityCache(network_version)
         self._space = SpaceProbe(self._statuses, now, 2 * timeout_s)
+        self._removals = RemovalProbe(now, follows_removals)
         self._samples = LongListSamples()
         self._lost_quorums = LostQuorumSearch()
         self._budget = RegionBudget(LISTED_REGIONS_PER_S, LISTING_BURST)
@@ -365,7 +369,7 @@ class Prober:
         if drained := {store.store_id for store in tikv if store.address in down and not store.leader_count}:
             with contextlib.suppress(CallFailed):
                 evicted = tuple(sorted(drained.intersection(await self._apis[pd].evicted_stores())))
-        return ObservedStores(tikv, tiflash, evicted)
+        return ObservedStores(tikv, tiflash, evicted, await self._removals.find_draining(tikv, self._apis[pd]))
 
     async def _fetch_store_status(self, store: str) -> Answer:
         answer = await self._statuses[store].get("/status", timeout_s=self._timeout_s)

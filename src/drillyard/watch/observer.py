@@ -44,6 +44,7 @@ from drillyard.model.topology import DEFAULT_REPLICAS, Role
 from drillyard.probes.prober import Prober
 from drillyard.probes.processes import build_expected_state, process_readings, with_write_mode
 from drillyard.runtimes.cluster_ids import record_cluster_id
+from drillyard.runtimes.trial_lock import is_in_trial
 from drillyard.system import environment
 from drillyard.system.cpu_waits import CpuWaitSampler
 from drillyard.system.waiting import POLL_S, Clock, Deadline, WakeSignal, poll_until
@@ -101,6 +102,8 @@ class HealthObserver:
             timeout_s=self._patience_s,
             dial=self._cluster.resolve_address,
             network_version=self._route.intact_network_version,
+            # In a trial, a removal is unfinished work.
+            follows_removals=lambda: not is_in_trial(self._cluster.deployment.directory),
         )
 
     async def _refresh_prober(self, deployment: Deployment) -> None:

@@ -8,90 +8,42 @@ from dataclasses import replace
 import pytest
 
 from drillyard.health.causes.catalogue import ALL_CAUSES
-from drillyard.health.causes.cause import Cause
 from drillyard.health.findings import metrics
 from drillyard.health.findings.applications import describe_transaction
 from drillyard.health.findings.finding import Severity
-from drillyard.health.findings.metrics import MetricWindow, parse_metrics
+from drillyard.health.findings.metrics import parse_metrics
 from drillyard.health.findings.rules import RULES, find_all
 from drillyard.health.findings.survey import (
-    RegionTraffic,
     StoreRecord,
     Survey,
-    SurveyedHost,
     SurveyedJob,
     SurveyedMember,
     SurveyedTransaction,
 )
 from drillyard.health.restarts import RestartState
 from drillyard.model.topology import Role
-
-SETTINGS = {"replication.max-replicas": 3, "replication.location-labels": "", "replication.isolation-level": ""}
-ISOLATED = {"replication.location-labels": "zone", "replication.isolation-level": "zone"}
-FILLING = {"free": 0.25, "used": 0.5}
-SILENT = {"state": "Disconnected"}
-THROTTLED = f"{metrics.QUOTA_DELAY} 5"
-
-
-def window(text, seconds=2):
-    return MetricWindow({}, parse_metrics(text), seconds)
-
-
-def survey(store=None, page="", *, member=None, pd_page="", pd_s=2, config=None, zones="", size=4, **more):
-    """A healthy cluster. `store`, `page` and `member` change its last store, and `pd_page` its PD leader."""
-    stores = [
-        SurveyedMember(
-            f"tikv{n}",
-            version="8.5.5",
-            store=StoreRecord(n + 1, "Up", {"zone": zones[n]} if zones else {}, leaders=4),
-            settings={"gc.batch-keys": 512, "storage.data-dir": f"/data/{n}"},
-            clock_offset_s=60,
-            round_trips_s={"clients": 0.2, "pd0": 0.001},
-        )
-        for n in range(size)
-    ]
-    last = stores.pop()
-    stores.append(replace(last, store=replace(last.store, **store or {}), metrics=window(page), **member or {}))
-    leader = SurveyedMember("pd0", Role.PD, metrics=window(f"{metrics.IS_ETCD_LEADER} 1\n{pd_page}", pd_s))
-    return Survey((leader, *stores), settings=SETTINGS | (config or {}), **more)
-
-
-def took(histogram, mean_s, count=5, labels=""):
-    return f"{histogram}_sum{labels} {mean_s * count}\n{histogram}_count{labels} {count}"
-
-
-def trips(store=None, **times):
-    return survey(store, member={"round_trips_s": times})
-
-
-def host(**facts):
-    return survey(member={"host": SurveyedHost(**facts)})
-
-
-def failed(name, *members):
-    return Cause(name, "text", "data", "fix", members)
-
-
-def locked(ttl_s, is_renewed):
-    return survey(transactions=(SurveyedTransaction(40, ttl_s, is_renewed),))
-
-
-def prewrites(errors):
-    counts = {"new": 100, "prepare_write_err": errors}
-    return "\n".join(f'{metrics.COMMAND_STAGES}{{stage="{s}",type="prewrite"}} {n}' for s, n in counts.items())
-
-
-def traffic(store_id):
-    return {"write": (RegionTraffic(2, 900_000, store_id), *(RegionTraffic(n, 1000) for n in range(3, 18)))}
-
-
-def pair(build, faulty, healthy):
-    return build(faulty), build(healthy)
-
-
-def pages(template, faulty, healthy):
-    return survey(page=f"{template} {faulty}"), survey(page=f"{template} {healthy}")
-
+from tests.support.surveys import (
+    BALANCERS,
+    FILLING,
+    ISOLATED,
+    SETTINGS,
+    SILENT,
+    THROTTLED,
+    failed,
+    found,
+    host,
+    leaving,
+    locked,
+    pages,
+    pair,
+    prewrites,
+    survey,
+    took,
+    traffic,
+    trips,
+    uneven,
+    window,
+)
 
 CASES = {  # rule -> (a survey that triggers it, a similar one that does not)
     "host_down": (host(is_down=True), host()),
@@ -103,7 +55,16 @@ CASES = {  # rule -> (a survey that triggers it, a similar one that does not)
     "retired_store": pair(lambda state: survey({"state": state}, member={"is_active": False}), "Tombstone", "Offline"),
     "loading_store": (host(is_loading=True), host()),
     "etcd_quota": pair(lambda size: survey(pd_page=f"{metrics.ETCD_QUOTA} 100\n{metrics.ETCD_SIZE} {size}"), 81, 79),
-    "safe_point_held": pair(lambda store: survey(store, safe_point_ages_s={"feed": 7200}, gc_age_s=1e6), FILLING, {}),
+    "safe_point_held": pair(lambda store: survey(store, safe_point_ages_s={"feed": 7200}, gc_age_s=7200), FILLING, {}),
+    "safe_point_ahead": pair(lambda age_s: survey(gc_age_s=age_s), -86_400, -30),
+    "tiflash_low_space": pair(
+        lambda is_low: survey(tiflash={"tiflash-9": StoreRecord(9, "Up", is_low_on_space=is_low)}), True, False
+    ),
+    "space_ratio_lowered": pair(lambda ratio: survey(FILLING, config={"schedule.low-space-ratio": ratio}), 0.7, 0.79),
+    "removal_in_progress": pair(lambda state: survey({"state": state}, have_checks_passed=True), "Offline", "Up"),
+    "removal_stalled": (leaving(), survey({"state": "Offline", "replicas": 24})),
+    "stores_uneven": pair(lambda is_balancing: uneven(is_balancing=is_balancing), False, True),
+    "region_oversized": pair(lambda size: survey(region_sizes_mib={7: size}), 3000, 300),
     "gc_off": pair(lambda store: survey(store, gc_age_s=math.inf), FILLING, {"free": 0.1}),
     "low_space": pair(lambda has_room: survey({"is_low_on_space": True, "has_room_to_grow": has_room}), False, True),
     "cut_from_clients": (trips(clients=None, tikv0=0.001), trips(clients=None)),
@@ -116,7 +77,7 @@ CASES = {  # rule -> (a survey that triggers it, a similar one that does not)
     "repair_off": pair(lambda limit: survey(config={"schedule.replica-schedule-limit": limit}), 0, 1),
     "repair_postponed": pair(lambda time: survey(config={"schedule.max-store-down-time": time}), "999h0m0s", "2h0m0s"),
     "repair_throttled": pair(
-        lambda n: survey(config={f"schedule.store-limit.{i}.add-peer": 0.01 for i in range(5)}, short_regions=n), 3, 0
+        lambda rate: survey(config={f"schedule.store-limit.{i}.add-peer": rate for i in range(5)}), 0.01, 5
     ),
     "queued_writes": pages(f'{metrics.LOCK_QUEUE}{{type="waiters"}}', 500, 5),
     "diagnosis_incomplete": pair(
@@ -127,7 +88,7 @@ CASES = {  # rule -> (a survey that triggers it, a similar one that does not)
     "leaders_evicted": (survey({"is_evicted": True}), survey({"is_evicted": True, **SILENT})),
     "leader_weight": pair(lambda weight: survey({"leader_weight": weight, "leaders": 40}), 9, 1),
     "balance_off": pair(
-        lambda is_paused: survey(schedulers={"balance-leader-scheduler": is_paused, "balance-region-scheduler": False}),
+        lambda is_paused: survey(schedulers=BALANCERS | {"balance-leader-scheduler": is_paused}),
         True,
         False,
     ),
@@ -150,10 +111,6 @@ CASES = {  # rule -> (a survey that triggers it, a similar one that does not)
     "locks_left": (locked(600, False), locked(55, False)),
     "resolved_ts_stuck": pages(f"{metrics.RESOLVED_TS_REGION} 7\n{metrics.RESOLVED_TS_GAP}", 700_000, 20_000),
 }
-
-
-def found(surveyed):
-    return [(finding.cause, *finding.subjects) for finding in find_all(surveyed)]
 
 
 @pytest.mark.parametrize("rule", RULES, ids=lambda rule: rule.detect.__name__)
@@ -187,7 +144,6 @@ def test_a_member_that_is_down_is_not_hidden_by_other_findings():
 
 
 def test_other_signs_of_the_same_causes():
-    assert found(survey(config={"schedule.enable-make-up-replica": "false"})) == [("repair-off",)]
     assert found(survey(page=f"{metrics.DISCARD_RATIO} 5")) == [("write-stall", "tikv3")]
 
 

@@ -94,10 +94,11 @@ def verify(name: str, wait: bool, timeout: float, fail_on_warning: bool, as_json
                 console.show_report(report)
             elif not is_down:
                 console.show_failure_tolerance(report.survivability)
+            console.show_unchecked(cluster.unchecked)
             console.show_verdict(report, findings)
 
         exit_code, parts = _exit_status(report, findings if fail_on_warning else ())
-        parts |= json_output.verification_to_json(report, findings)
+        parts |= json_output.verification_to_json(report, findings) | json_output.unchecked_to_json(cluster.unchecked)
         return command.report_result(exit_code, print_as_text, problem, **parts)
 
     return run_with_recovery(command, execute)

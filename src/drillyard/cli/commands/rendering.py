@@ -136,7 +136,7 @@ def render_prometheus(name: str, interval: int, metrics: int | None, rules: str 
     async def execute() -> int:
         text = await yard.cluster(name).scrape_config(interval, metrics, str(rule_file or ""))
         if rule_file:
-            _write_file(rule_file, alert_rules(interval))
+            _write_file(rule_file, alert_rules(interval, (await yard.cluster(name).status()).tiflash))
         return command.report_result(exit_codes.OK, lambda: console.print_line(text.rstrip("\n")))
 
     return run_with_recovery(command, execute)

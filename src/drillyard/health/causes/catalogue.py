@@ -47,11 +47,14 @@ FINDINGS_ONLY = {  # causes that no drill has, so operators cannot choose them
     "critical-error": "A store has recorded an error that TiKV considers critical.",
     "diagnosis-incomplete": "Drillyard could not read all the facts that its rules need.",
     "near-limit": "A member is close to its memory or open file limit.",
+    "region-oversized": "A region has grown far beyond the size at which it should split.",
     "resolved-ts-stuck": "A region's resolved timestamp does not advance, usually because of an old lock.",
+    "safe-point-ahead": "The GC safe point is in the future, so no old version is protected from GC.",
     "safe-point-held": "A service's safe point blocks GC. Only its owner knows whether the service still needs it.",
     "settings-differ": "Members of the same role run with different settings.",
     "slow-requests": "Writes or reads by key are slow, and no other finding explains why.",
     "store-overloaded": "A store receives more requests than it can handle.",
+    "stores-uneven": "Leaders or replicas stay unevenly spread, and no other finding explains why.",
     "versions-differ": "Members of the same role run different versions.",
 }
 DRILL_MEANINGS = {  # causes that have a broader meaning in drills than in `verify`

@@ -104,6 +104,8 @@ def make_store_state_detector(state: str) -> Callable[[DiagnosisInput], RuleMatc
         stores = [(member, facts.store(member)) for member in facts.tikvs if facts.is_active(member.name)]
         found = [(member.name, store) for member, store in stores if store is not None and store.state == state]
         found = [(name, store) for name, store in found if not _is_starting(facts, name, store)]
+        listed = facts.observation.cluster_answer(Probe.STORES, ObservedStores) or ObservedStores(())
+        found = [(name, store) for name, store in found if store.store_id not in listed.draining]
         if not found:
             return None
         since = (f"{name}: {_last_heartbeat_text(facts, store)}" for name, store in found)

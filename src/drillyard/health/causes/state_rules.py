@@ -226,7 +226,7 @@ STATE_RULES: tuple[StateRule, ...] = (
         "store-offline",
         "A store is being removed: PD lists it as Offline and moves its replicas away.",
         members.make_store_state_detector("Offline"),
-        "{who} {is} being removed: PD is moving {its} replicas to other stores",
+        "{who} {is} being removed, and the removal has not finished",
         f"{NO_DATA_LOST}; each replica is replaced before it is deleted, so the removal cannot finish if too "
         "few stores remain",
         "keep it running until PD lists it as Tombstone, and add a store if its replicas have nowhere to go; if the "

@@ -27,9 +27,15 @@ def _jobs_failing_with(survey: Survey, text: str) -> tuple[str, ...]:
     return tuple(job.name for job in survey.jobs if job.failed > job.succeeded and text in job.latest_error.lower())
 
 
-def _scan_locks_command(survey: Survey) -> str:
-    store = max(survey.stores, key=lambda one: one.is_active, default=SurveyedMember(""))
-    return store.tikv_ctl("scan --from z --limit 100 --show-cf lock")
+def _scan_locks_command(survey: Survey, transaction: SurveyedTransaction) -> str:
+    """The limit counts all keys, locked or not, so the scan must start at a lock, on a store that has it."""
+    store = max(
+        survey.stores,
+        key=lambda one: (one.store.store_id == transaction.store_id, one.is_active),
+        default=SurveyedMember(""),
+    )
+    escaped = "".join(f"\\{byte:03o}" for byte in transaction.key)
+    return store.tikv_ctl(f"scan --from 'z{escaped}' --limit 100 --show-cf lock")
 
 
 @rule("entry-too-large", "a write exceeds raftstore.raft-entry-max-size", ("hot-key",))
@@ -52,18 +58,19 @@ def _has_many_conflicts(store: SurveyedMember) -> bool:
 
 @rule(
     "hot-key",
-    f"{CONFLICT_SHARE:.0%} of a store's prewrites conflict, or most of a job's writes conflict",
+    f"{CONFLICT_SHARE:.0%} of a store's prewrites fail, or most of a job's writes conflict",
 )
 def hot_key(survey: Survey) -> Iterator[Match]:
+    """TiKV counts a conflict like any other failed prewrite, such as the insert of a duplicate key."""
     stores = [store for store in survey.stores if _has_many_conflicts(store)]
-    if (jobs := _jobs_failing_with(survey, "conflict")) or stores:
-        where = f"of {list_briefly(jobs)}" if jobs else f"on {list_briefly(names_of(stores))}"
-        yield Match(
-            jobs,
-            f"the transactions {where} keep conflicting",
-            (stores or survey.members)[-1].metrics_command(metrics.COMMAND_STAGES),
-            "ask the application's owner to spread the writes over more keys, or to use pessimistic transactions",
-        )
+    evidence = (stores or survey.members or [SurveyedMember("")])[-1].metrics_command(metrics.COMMAND_STAGES)
+    fix = "ask the application's owner to spread the writes over more keys, or to use pessimistic transactions"
+    if jobs := _jobs_failing_with(survey, "conflict"):
+        yield Match(jobs, f"the transactions of {list_briefly(jobs)} keep conflicting", evidence, fix)
+    elif stores:
+        measured = f"many prewrites fail on {list_briefly(names_of(stores))}, from conflicts or duplicate keys"
+        fix = f"check the application's errors; if they are write conflicts, {fix}"
+        yield Match((), measured, evidence, fix, is_critical=any(map(_has_queued_writes, stores)))
 
 
 def _has_queued_writes(store: SurveyedMember) -> bool:
@@ -101,14 +108,15 @@ def describe_transaction(age_s: float, lock_ttls_s: Collection[float]) -> Survey
     ("hot-key", "resolved-ts-stuck"),
 )
 def long_transaction(survey: Survey) -> Iterator[Match]:
-    if ages := [one.age_s for one in survey.transactions if one.is_renewed and one.ttl_s > one.age_s]:
+    if live := [one for one in survey.transactions if one.is_renewed and one.ttl_s > one.age_s]:
+        oldest = max(live, key=lambda one: one.age_s)
         is_blocking = any(_has_many_conflicts(store) or _has_queued_writes(store) for store in survey.stores)
-        if survey.is_tidb and not is_blocking and max(ages) < TIDB_OLD_TRANSACTION_S:
+        if survey.is_tidb and not is_blocking and oldest.age_s < TIDB_OLD_TRANSACTION_S:
             return
         yield Match(
             (),
-            f"a transaction has held locks for {max(ages):.0f} s, and its client appears to be alive",
-            _scan_locks_command(survey),
+            f"a transaction has held locks for {oldest.age_s:.0f} s, and its client appears to be alive",
+            _scan_locks_command(survey, oldest),
             f"wait for it to commit; {survey.act('locks')} shows its locks",
             is_critical=is_blocking or any(job.failed for job in survey.jobs),
         )
@@ -120,13 +128,12 @@ def long_transaction(survey: Survey) -> Iterator[Match]:
     explains=("hot-key", "resolved-ts-stuck"),
 )
 def locks_left(survey: Survey) -> Iterator[Match]:
-    if ages := [
-        one.age_s for one in survey.transactions if not one.is_renewed and one.ttl_s > one.age_s + RENEWED_FOR_S
-    ]:
+    if left := [one for one in survey.transactions if not one.is_renewed and one.ttl_s > one.age_s + RENEWED_FOR_S]:
+        oldest = max(left, key=lambda one: one.age_s)
         yield Match(
             (),
-            f"a transaction has held locks for {max(ages):.0f} s without extending its TTL",
-            _scan_locks_command(survey),
+            f"a transaction has held locks for {oldest.age_s:.0f} s without extending its TTL",
+            _scan_locks_command(survey, oldest),
             f"{survey.act('locks')} shows its keys; ask their owner whether the client is gone, and only then use the "
             "action end-transactions",
         )

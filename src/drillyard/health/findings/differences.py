@@ -23,8 +23,8 @@ MAX_CLOCK_DRIFT_S = 3.0  # members report their time in whole seconds
 # Settings that identify a member, or whose defaults TiKV derives from its host's CPUs and memory.
 _MEMBER_SPECIFIC = re.compile(
     r"(addr|address|dir|dirname|directory|path|file|filename|endpoints|capacity|threads|thread-count|pool-size"
-    r"|concurrency|memory-quota|memory-limit|memory-usage-limit|write-buffer-limit|cache-size)$"
-    r"|max-background|max-sub-compactions|^server\.labels|^security\."
+    r"|concurrency|memory-quota|memory-limit|memory-usage-limit|write-buffer-limit|cache-size|conn-num)$"
+    r"|(evict|stop-load)-threshold$|max-background|max-(sub-)?compactions|^server\.labels|^security\."
 )
 _PD_MEMBER_SETTINGS = ("lease", "election-interval", "tick-interval", "tso-save-interval", "quota-backend-bytes")
 

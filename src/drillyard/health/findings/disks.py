@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from drillyard.health.checks import HealthCheck
 from drillyard.health.findings import metrics
+from drillyard.health.findings.overload import has_slow_requests
 from drillyard.health.findings.rule import (
     UNRESPONSIVE,
     Match,
@@ -20,15 +21,20 @@ from drillyard.health.findings.survey import Survey, SurveyedMember
 from drillyard.model.observation import SILENT_STATES
 
 SLOW_SCORE = 80  # PD's own threshold for a slow store
-PD_SLOW_S = 1.0  # etcd's own threshold for a slow fsync
+PD_WARNING_S, PD_SLOW_S = 0.2, 1.0  # etcd logs a slow fsync at the second, and PD's own alert fires
 PD_HUNG_S = 8.0  # the PD leader saves its timestamp limit every 3 s
-MIN_APPENDS = 2  # a single slow fsync can happen on any disk
+MIN_SYNCS = 2  # a single slow fsync can happen on any disk
 CHECK_DISK = "check the disk and what else is using it (`iostat -x 1`)"
 
 
+def _has_slow_appends(store: SurveyedMember) -> bool:
+    window = store.metrics
+    return window.mean_s(metrics.APPEND_LOG) > metrics.SLOW_S and window.count(metrics.APPEND_LOG) >= MIN_SYNCS
+
+
 def _describe_slow_store(store: SurveyedMember) -> str:
-    mean_s = store.metrics.mean_s(metrics.APPEND_LOG)
-    if mean_s > metrics.SLOW_S and store.metrics.count(metrics.APPEND_LOG) >= MIN_APPENDS:
+    if _has_slow_appends(store):
+        mean_s = store.metrics.mean_s(metrics.APPEND_LOG)
         return f"{store.name} takes {format_duration(mean_s)} to append to its Raft log"
     is_slow = store.is_up and store.store.slow_score >= SLOW_SCORE
     return f"{store.name} has a slow score of {store.store.slow_score}" if is_slow else ""
@@ -41,13 +47,15 @@ def _describe_slow_store(store: SurveyedMember) -> str:
     explains=(*UNRESPONSIVE, "leaders-evicted"),
 )
 def slow_store_disk(survey: Survey) -> Iterator[Match]:
+    """A slow score takes minutes to fall, so alone it may show only that the disk was slow."""
     if slow := [store for store in survey.stores if _describe_slow_store(store)]:
+        is_slow_now = bool(survey.check_causes) or any(_has_slow_appends(one) or has_slow_requests(one) for one in slow)
         yield Match(
             names_of(slow),
             list_briefly(map(_describe_slow_store, slow)),
             slow[0].metrics_command("-E 'append_log_duration|slow_score'"),
             CHECK_DISK + suggest_moving_leaders(survey, slow),
-            is_critical=len(slow) > 1 or slow[0].store.leaders > 0,
+            is_critical=is_slow_now and (len(slow) > 1 or slow[0].store.leaders > 0),
         )
 
 
@@ -67,20 +75,28 @@ def hung_store_disk(survey: Survey) -> Iterator[Match]:
             )
 
 
+def needs_another_fsync(pd: SurveyedMember) -> bool:
+    """True if the fsyncs that were seen so far do not tell whether the member's disk is slow."""
+    count, mean_s = pd.metrics.count(metrics.WAL_FSYNC), pd.metrics.mean_s(metrics.WAL_FSYNC)
+    return not count or (count < MIN_SYNCS and PD_WARNING_S < mean_s <= PD_SLOW_S)
+
+
 @rule(
     "slow-disk",
-    f"a PD member's fsync takes over {PD_SLOW_S:g} s on average, or a failing leader completes none in {PD_HUNG_S:g} s",
+    f"a PD member's fsync takes over {format_duration(PD_WARNING_S)} on average (critical above {PD_SLOW_S:g} s), or a "
+    f"failing leader completes none in {PD_HUNG_S:g} s",
     explains=(*UNRESPONSIVE, "clock-jump"),
 )
 def slow_pd_disk(survey: Survey) -> Iterator[Match]:
-    slow = [pd for pd in survey.pds if pd.metrics.mean_s(metrics.WAL_FSYNC) > PD_SLOW_S]
+    means_s = {pd.name: pd.metrics.mean_s(metrics.WAL_FSYNC) for pd in survey.pds if not needs_another_fsync(pd)}
+    slow = [pd for pd in survey.pds if means_s.get(pd.name, 0) > PD_WARNING_S]
     for pd in slow:
         yield Match(
             (pd.name,),
-            f"{pd.name} takes {format_duration(pd.metrics.mean_s(metrics.WAL_FSYNC))} for each fsync",
+            f"{pd.name} takes {format_duration(means_s[pd.name])} for each fsync",
             pd.metrics_command(metrics.WAL_FSYNC),
             CHECK_DISK + suggest_moving_leaders(survey, slow),
-            is_critical=pd is survey.pd_leader or len(slow) > 1,
+            is_critical=means_s[pd.name] > PD_SLOW_S and (pd is survey.pd_leader or len(slow) > 1),
         )
     leader = survey.pd_leader
     if leader is None or etcd_usage(leader) > ETCD_FULL:  # a full etcd rejects writes, so it has nothing to sync

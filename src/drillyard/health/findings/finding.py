@@ -34,3 +34,12 @@ class ClusterFinding:
     def as_cause(self) -> Cause:
         """Return the finding in the form of `Cluster.concerns`."""
         return Cause(self.cause, self.measured, self.data, self.fix, self.subjects)
+
+
+@dataclass(frozen=True, slots=True)
+class UncheckedRule:
+    """A rule that could not be applied, because the servers do not provide what it needs."""
+
+    cause: str
+    subjects: tuple[str, ...]
+    reason: str

@@ -17,6 +17,7 @@ COMMAND_STAGES = "tikv_scheduler_stage_total"
 COMMAND_LATENCY = "tikv_scheduler_command_duration_seconds"
 LATCH_WAIT = "tikv_scheduler_latch_wait_duration_seconds"
 COPROCESSOR_WAIT = "tikv_coprocessor_request_wait_seconds"
+POOL_WAIT = "tikv_yatp_pool_schedule_wait_duration"
 LOCK_QUEUE = "tikv_lock_wait_queue_entries_gauge_vec"
 THREAD_CPU = "tikv_thread_cpu_seconds_total"
 ENGINE_STALL = "tikv_engine_stall_micro_seconds"
@@ -34,6 +35,7 @@ PENDING_TASKS = "tikv_worker_pending_task_total"
 RESOLVED_TS_GAP = "tikv_resolved_ts_min_leader_resolved_ts_gap_millis"
 RESOLVED_TS_REGION = "tikv_resolved_ts_min_leader_resolved_ts_region"
 MEMORY, MEMORY_QUOTA = "process_resident_memory_bytes", "tikv_server_memory_quota_bytes"
+PD_MEMORY_QUOTA, REGION_STATUS = "pd_service_memory_quota_bytes", "pd_regions_status"
 OPEN_FILES, MAX_OPEN_FILES = "process_open_fds", "process_max_fds"
 WAL_FSYNC = "etcd_disk_wal_fsync_duration_seconds"
 ETCD_SIZE, ETCD_QUOTA = "etcd_mvcc_db_total_size_in_bytes", "etcd_server_quota_backend_bytes"
@@ -46,12 +48,14 @@ SLOW_S = 0.1  # a healthy disk syncs in a few milliseconds
 _SERIES_BY_FAMILY = {  # family -> a label that its relevant series have
     **dict.fromkeys((APPEND_LOG, APPLY_LOG, PENDING_COMMANDS, TOO_BUSY, QUOTA_DELAY, THROTTLED_FLOW), ""),
     **dict.fromkeys((CHANNEL_FULL, CRITICAL_ERRORS, PENDING_TASKS, RESOLVED_TS_GAP, RESOLVED_TS_REGION), ""),
-    **dict.fromkeys((SLOW_SCORE, MEMORY, MEMORY_QUOTA, OPEN_FILES, MAX_OPEN_FILES), ""),
+    **dict.fromkeys((SLOW_SCORE, MEMORY, MEMORY_QUOTA, PD_MEMORY_QUOTA, OPEN_FILES, MAX_OPEN_FILES), ""),
     **dict.fromkeys((WAL_FSYNC, ETCD_SIZE, ETCD_QUOTA, IS_ETCD_LEADER), ""),
     **dict.fromkeys((DISCARD_RATIO, ENGINE_STALL, THREAD_CPU), ""),
     COMMAND_LATENCY: "get",  # reads by key; a scan can be slow simply because it is long
     LATCH_WAIT: PREWRITE,
     COPROCESSOR_WAIT: 'type="all"',
+    POOL_WAIT: 'name="unified-read',  # background pools may wait without harm
+    REGION_STATUS: "oversized",
     LOCK_QUEUE: "",
     ESTIMATED_KEYS: 'cf="write"',  # only transactions use this column family
     STORAGE_LATENCY: WRITE,
@@ -67,7 +71,7 @@ _ERROR_COUNTERS = {
     STORAGE_RESULTS: TOO_LARGE,
     COMMAND_STAGES: CONFLICTED,
 }
-_HISTOGRAMS = (APPEND_LOG, APPLY_LOG, STORAGE_LATENCY, COMMAND_LATENCY, LATCH_WAIT, COPROCESSOR_WAIT)
+_HISTOGRAMS = (APPEND_LOG, APPLY_LOG, STORAGE_LATENCY, COMMAND_LATENCY, LATCH_WAIT, COPROCESSOR_WAIT, POOL_WAIT)
 _FAMILY_HEADER = re.compile(rb"(?:# HELP .*\n)?# TYPE (\w+)")
 _UPPER_BOUND = re.compile(r'\ble="([\d.]+)"')
 
@@ -156,11 +160,10 @@ class MetricWindow:
     def increase(self, name: str, label: str = "") -> float:
         return max(0.0, sum(_values(self.after, name, label)) - sum(_values(self.before, name, label)))
 
-    def mean_rate(self, name: str, pattern: str) -> float:
-        """Return the increase per second, averaged over the series whose labels match the pattern."""
-        series = list(filter(re.compile(pattern).search, self.after.get(name, ()))) if self.seconds else []
-        total = sum(self.after[name][labels] - self.before.get(name, {}).get(labels, 0) for labels in series)
-        return total / self.seconds / len(series) if series else 0.0
+    def rates(self, name: str, pattern: str) -> list[float]:
+        """Return the increase per second of each series whose labels match the pattern."""
+        series = filter(re.compile(pattern).search, self.after.get(name, ())) if self.seconds else ()
+        return [(self.after[name][one] - self.before.get(name, {}).get(one, 0)) / self.seconds for one in series]
 
     def count(self, histogram: str) -> float:
         return self.increase(f"{histogram}_count")

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterator
+from contextlib import suppress
 
 from drillyard.health.findings import metrics
 from drillyard.health.findings.rule import (
@@ -15,20 +15,28 @@ from drillyard.health.findings.rule import (
     rule,
 )
 from drillyard.health.findings.survey import Survey, SurveyedMember
+from drillyard.health.findings.thread_pools import READ_POOL, THREAD_POOLS, measure_pool_usage
+from drillyard.inputs.limits import BadInput
+from drillyard.inputs.quantities import parse_bytes
 
 STALL_SETTING, DEFAULT_STALL_FILES = "storage.flow-control.l0-files-threshold", 20
 HOT_RATIO, MIN_HOT_BYTES = 4, 16 << 10
 MAX_QUEUE, MIN_STALL_US = 1000, 500_000
 SLOW_REQUEST_S, MIN_REQUESTS = 0.25, 3
 NEAR_LIMIT = 0.9
-# Patterns for the start of a thread's name.
-THREAD_POOLS = ("raftstore_", "grpc_server_", "sched_worker_pool_", "store_writer_", r"apply_\d", "unified_read_po")
+COMPACTION_RATE, DEFAULT_COMPACTION_RATE = "rocksdb.rate-bytes-per-sec", 10 << 30
 REQUEST_KINDS = {"writes": metrics.STORAGE_LATENCY, "reads by key": metrics.COMMAND_LATENCY}
 
 
 def _describe_overload(store: SurveyedMember) -> str:
     window = store.metrics
     signs = {
+        **{
+            f"has a saturated {pool.name} ({usage:.0%} busy)": True
+            for pool in THREAD_POOLS
+            if (usage := measure_pool_usage(store, pool)) > NEAR_LIMIT
+        },
+        f"keeps requests waiting for its {READ_POOL}": _is_slow(store, metrics.POOL_WAIT),
         "delays requests to stay within its quota": window.increase(metrics.QUOTA_DELAY),
         "rejects requests as too busy": window.increase(metrics.TOO_BUSY),
         "drops messages because a queue is full": window.increase(metrics.CHANNEL_FULL),
@@ -36,9 +44,6 @@ def _describe_overload(store: SurveyedMember) -> str:
         f"has over {MAX_QUEUE} background tasks pending": window.highest(metrics.PENDING_TASKS) > MAX_QUEUE,
         "is slow to apply its Raft log": _is_slow(store, metrics.APPLY_LOG),
         "keeps coprocessor requests waiting": _is_slow(store, metrics.COPROCESSOR_WAIT),
-        f"has a thread pool above {NEAR_LIMIT:.0%} CPU usage": any(
-            window.mean_rate(metrics.THREAD_CPU, f'name="{pool}') > NEAR_LIMIT for pool in THREAD_POOLS
-        ),
     }
     return next((f"{store.name} {text}" for text, is_seen in signs.items() if is_seen), "")
 
@@ -48,7 +53,8 @@ def _is_slow(store: SurveyedMember, histogram: str) -> bool:
 
 
 def has_slow_requests(store: SurveyedMember) -> bool:
-    return any(_is_slow(store, histogram) for histogram in (*REQUEST_KINDS.values(), metrics.COPROCESSOR_WAIT))
+    histograms = (*REQUEST_KINDS.values(), metrics.COPROCESSOR_WAIT, metrics.POOL_WAIT)
+    return any(_is_slow(store, histogram) for histogram in histograms)
 
 
 def is_under_pressure(store: SurveyedMember) -> bool:
@@ -64,6 +70,12 @@ def _is_stalled(store: SurveyedMember, share_of_limit: float) -> bool:
     )
 
 
+def _is_compaction_throttled(store: SurveyedMember) -> bool:
+    with suppress(BadInput):
+        return 0 < parse_bytes(store.settings.get(COMPACTION_RATE, 0)) < DEFAULT_COMPACTION_RATE
+    return False
+
+
 @rule(
     "write-stall",
     f"flow control or RocksDB throttles a store, or its level-0 files reach {NEAR_LIMIT:.0%} of {STALL_SETTING}",
@@ -73,12 +85,12 @@ def write_stall(survey: Survey) -> Iterator[Match]:
     """Flow control holds the number of files near its limit, so a reading just below the limit counts too."""
     if stalled := [store for store in survey.stores if _is_stalled(store, NEAR_LIMIT)]:
         files = max(store.metrics.highest(metrics.LEVEL_FILES) for store in stalled)
+        lowered = f"`{COMPACTION_RATE}`, which was lowered, or " if any(map(_is_compaction_throttled, stalled)) else ""
         yield Match(
             names_of(stalled),
             f"compaction is behind on {list_briefly(names_of(stalled))}, with {files:.0f} files at level 0",
             stalled[0].metrics_command("-E 'files_at_level|throttle_flow|discard_ratio|stall_micro'"),
-            "if the disks have bandwidth to spare, raise `rocksdb.rate-bytes-per-sec` or "
-            "`rocksdb.max-background-jobs`; otherwise add stores",
+            f"if the disks have bandwidth to spare, raise {lowered}`rocksdb.max-background-jobs`; otherwise add stores",
             is_critical=bool(survey.failed_check)
             or any(_is_stalled(one, 1) or is_under_pressure(one) for one in stalled),
         )
@@ -100,7 +112,9 @@ def hot_region(survey: Survey) -> Iterator[Match]:
                 (store,),
                 f"region {hot.region_id} on {store} gets {share:.0%} of the busiest regions' {kind}s",
                 survey.pd_ctl(f"region top{kind}"),
-                f"{survey.act('split-region', region=hot.region_id)}, then spread the halves over different stores",
+                f"{survey.act('split-region', region=hot.region_id)}, then spread the halves over different stores; "
+                "a split does not help if the keys are sequential or one key is hot, so then ask the application's "
+                "owner to spread the keys",
             )
             return
 
@@ -112,13 +126,14 @@ def hot_region(survey: Survey) -> Iterator[Match]:
 )
 def store_overloaded(survey: Survey) -> Iterator[Match]:
     if busy := [store for store in survey.stores if _describe_overload(store)]:
+        kind = "read" if READ_POOL in _describe_overload(busy[0]) else "write"
         yield Match(
             names_of(busy),
             list_briefly(map(_describe_overload, busy)),
             busy[0].metrics_command(
-                "-E 'throttle_time|too_busy|channel_full|contex_total|pending_task|apply_log|request_wait|thread_cpu'"
+                "-E 'throttle_time|too_busy|channel_full|contex_total|pending_task|apply_log|_wait|thread_cpu'"
             ),
-            f"find the source of the load (`{survey.pd_ctl('hot write')}`), and check the host's CPU usage",
+            f"find the source of the load (`{survey.pd_ctl(f'hot {kind}')}`), and check the host's CPU usage",
             is_critical=any(map(has_slow_requests, busy)),
         )
 
@@ -137,20 +152,6 @@ def slow_requests(survey: Survey) -> Iterator[Match]:
             return
 
 
-@rule("near-limit", f"a member uses over {NEAR_LIMIT:.0%} of its memory or open file limit")
-def near_limit(survey: Survey) -> Iterator[Match]:
-    for resource, used, limit, fix in (
-        ("memory", metrics.MEMORY, metrics.MEMORY_QUOTA, "add memory, or lower `storage.block-cache.capacity`"),
-        ("open file", metrics.OPEN_FILES, metrics.MAX_OPEN_FILES, "look for leaked connections, or raise the limit"),
-    ):
-        shares = {
-            one.name: one.metrics.highest(used) / (one.metrics.highest(limit) or math.inf) for one in survey.members
-        }
-        if near := [one for one in survey.members if shares[one.name] > NEAR_LIMIT]:
-            uses = (f"{name} uses {shares[name]:.0%} of its {resource} limit" for name in names_of(near))
-            yield Match(names_of(near), list_briefly(uses), near[0].metrics_command(used), fix, is_critical=False)
-
-
 @rule("critical-error", "a store has counted a critical error since it started", data="unknown")
 def critical_error(survey: Survey) -> Iterator[Match]:
     if stores := [store for store in survey.stores if store.metrics.highest(metrics.CRITICAL_ERRORS)]:
@@ -163,4 +164,4 @@ def critical_error(survey: Survey) -> Iterator[Match]:
         )
 
 
-RULES = (write_stall, hot_region, store_overloaded, slow_requests, near_limit, critical_error)
+RULES = (write_stall, hot_region, store_overloaded, slow_requests, critical_error)

@@ -77,6 +77,8 @@ def list_briefly(items: Iterable[str]) -> str:
 def format_duration(seconds: float) -> str:
     if seconds >= 7200:
         return f"{seconds / 3600:.0f} h"
+    if seconds >= 600:
+        return f"{seconds / 60:.0f} min"
     return f"{seconds:.0f} s" if seconds >= 10 else f"{1000 * seconds:.0f} ms"
 
 

@@ -8,13 +8,17 @@ from drillyard.health.causes.cause import UNKNOWN
 from drillyard.health.checks import HealthCheck
 from drillyard.health.findings import (
     applications,
+    balance,
     coverage,
     differences,
     disks,
     hosts,
     network,
     overload,
-    scheduling,
+    region_sizes,
+    removal,
+    repair,
+    resources,
     space,
 )
 from drillyard.health.findings.finding import ClusterFinding, Severity
@@ -24,7 +28,10 @@ from drillyard.health.restarts import RestartState
 
 RULES: tuple[Rule, ...] = tuple(
     rule
-    for topic in (hosts, space, network, disks, scheduling, overload, differences, applications, coverage)
+    for topic in (
+        *(hosts, removal, space, network, disks, repair, balance, region_sizes),
+        *(overload, resources, differences, applications, coverage),
+    )
     for rule in topic.RULES
 )
 _MEMBER_IS_DOWN = ("store-down", "store-disconnected", "pd-down", "killed", "stopped")

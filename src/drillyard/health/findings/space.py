@@ -20,6 +20,8 @@ from drillyard.health.findings.survey import Survey, SurveyedMember
 # Fractions of a store's capacity. If the store itself uses little, GC cannot be what fills the disk.
 LOW_FREE, MIN_USED = 0.4, 0.1
 HOUR_S, DAY_S = 3600, 86_400
+GC_LAG_S = 1800  # GC runs every ten minutes, and each run takes a while
+MAX_SAFE_POINT_LEAD_S = 60
 ETCD_WARNING, ETCD_FULL = 0.8, 0.95  # fractions of etcd's quota
 
 
@@ -53,16 +55,17 @@ def etcd_quota(survey: Survey) -> Iterator[Match]:
 
 @rule(
     "safe-point-held",
-    f"a service's GC safe point is over two days old, or over an hour while a store has under {LOW_FREE:.0%} free",
+    f"GC has stopped at a service's safe point that is over two days old, or over an hour while a store has under "
+    f"{LOW_FREE:.0%} free",
     explains=("gc-off",),
 )
 def safe_point_held(survey: Survey) -> Iterator[Match]:
     limit_s = HOUR_S if _is_filling_up(survey) else 2 * DAY_S
     for service, age_s in survey.safe_point_ages_s.items():
-        if age_s > limit_s:
+        if age_s > limit_s and age_s + GC_LAG_S >= (survey.gc_age_s or 0):
             yield Match(
                 (service,),
-                f"{service} has blocked GC for {age_s / HOUR_S:.0f} h",
+                f"{service} keeps GC {age_s / HOUR_S:.0f} h behind",
                 survey.pd_ctl("service-gc-safepoint"),
                 "ask the service's owner to resume or remove it; a paused backup or changefeed needs its safe point "
                 "even though it does not renew it",
@@ -72,11 +75,13 @@ def safe_point_held(survey: Survey) -> Iterator[Match]:
 
 @rule(
     "gc-off",
-    f"the GC safe point is over a day old while a store has under {LOW_FREE:.0%} free, or over two days under TiDB",
+    f"under TiDB, the GC safe point is over two days old; otherwise, over a day while a store has under {LOW_FREE:.0%} "
+    "free",
 )
 def gc_off(survey: Survey) -> Iterator[Match]:
     age_s = 0 if _has_only_raw_data(survey) else survey.gc_age_s or 0
-    if not ((_is_filling_up(survey) and age_s > DAY_S) or (survey.is_tidb and 2 * DAY_S < age_s < math.inf)):
+    limit_s = 2 * DAY_S if survey.is_tidb else DAY_S  # TiDB's GC life time is often a day
+    if age_s <= limit_s or not (_is_filling_up(survey) or (survey.is_tidb and age_s < math.inf)):
         return
     if survey.is_tidb:
         fix = "TiDB runs GC here: check that it is running, and its variables `tidb_gc_enable` and `tidb_gc_life_time`"
@@ -88,6 +93,23 @@ def gc_off(survey: Survey) -> Iterator[Match]:
     state = "has never advanced" if math.isinf(age_s) else f"is {format_duration(age_s)} old"
     measured = f"the GC safe point {state}, so old versions may take up disk space"
     yield Match((), measured, survey.pd_ctl("service-gc-safepoint"), fix, is_critical=False)
+
+
+@rule(
+    "safe-point-ahead",
+    f"the GC safe point is over {MAX_SAFE_POINT_LEAD_S} s ahead of PD's timestamps",
+    data="stores may drop versions that running transactions, backups and changefeeds still need",
+)
+def safe_point_ahead(survey: Survey) -> Iterator[Match]:
+    if survey.gc_age_s is not None and (lead_s := -survey.gc_age_s - survey.timestamps_ahead_s) > MAX_SAFE_POINT_LEAD_S:
+        yield Match(
+            (),
+            f"the GC safe point is {format_duration(lead_s)} in the future",
+            survey.pd_ctl("service-gc-safepoint"),
+            "find the client that set it, and check its clock; PD never moves the safe point back, so wait until that "
+            "time has passed, or recreate a test cluster",
+            is_critical=False,
+        )
 
 
 @rule("low-space", "a store has under 20% free, and either has little room for its own data or replicas are missing")
@@ -107,4 +129,16 @@ def low_space(survey: Survey) -> Iterator[Match]:
         )
 
 
-RULES = (etcd_quota, safe_point_held, gc_off, low_space)
+@rule("low-space", "a TiFlash store has under 20% free")
+def tiflash_low_space(survey: Survey) -> Iterator[Match]:
+    if low := {name: one for name, one in survey.tiflash.items() if one.state == "Up" and one.is_low_on_space}:
+        yield Match(
+            tuple(low),
+            list_briefly(f"{name} has {one.free:.0%} free, so it gets no new replicas" for name, one in low.items()),
+            survey.pd_ctl("store"),
+            "add disk space or a TiFlash store, or ask the tables' owners which TiFlash replicas they can drop",
+            is_critical=False,
+        )
+
+
+RULES = (etcd_quota, safe_point_held, gc_off, safe_point_ahead, low_space, tiflash_low_space)

@@ -24,12 +24,17 @@ class StoreRecord:
     state: str = ""
     labels: Mapping[str, str] = field(default_factory=dict)
     leaders: int = 0
+    replicas: int = 0
+    leader_score: float = 0.0  # PD's balancing tries to make the stores' scores equal
+    region_score: float = 0.0
+    uptime_s: float = 0.0
     leader_weight: float = 1.0
     region_weight: float = 1.0
     slow_score: int = 1
     used: float = 0.0
     free: float = 1.0
     is_low_on_space: bool = False
+    has_few_regions: bool = False  # so few that PD counts the store as roomy, whatever fraction is free
     has_room_to_grow: bool = False  # as on a large disk that other programs share
     is_evicted: bool = False  # its leaders were evicted on request, not automatically by PD
     last_heartbeat: float = 0.0
@@ -88,6 +93,8 @@ class SurveyedTransaction:
     age_s: float
     ttl_s: float  # of the primary lock, counted from the transaction's start
     is_renewed: bool  # the client has extended the TTL
+    key: bytes = b""  # of one of its locks, in TiKV's encoding
+    store_id: int = 0  # the leader of that key's region
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,12 +115,24 @@ class RegionTraffic:
 
 
 @dataclass(frozen=True, slots=True)
+class TemporarySetting:
+    """A PD setting that was made with `ttlSecond`, as import and restore tools do. `/config` does not show it."""
+
+    value: float | str
+    expires_in_s: float | None = None
+
+
+@dataclass(frozen=True, slots=True)
 class Survey:
     members: tuple[SurveyedMember, ...] = ()
     failed_check: str = ""
     check_causes: tuple[Cause, ...] = ()  # why the health check failed, and why each member exited
     have_checks_passed: bool = False  # False also if they were not run
     settings: Mapping[str, Any] = field(default_factory=dict)  # PD's settings by dotted name
+    temporary_settings: Mapping[str, TemporarySetting] | None = None
+    denying_label_rules: tuple[str, ...] = ()  # IDs of the region label rules that forbid scheduling
+    is_balancing: bool | None = None  # PD has balanced lately; known only if the stores are uneven
+    tiflash: Mapping[str, StoreRecord] = field(default_factory=dict)
     schedulers: Mapping[str, bool] | None = None  # name -> whether it is paused
     paused_checkers: tuple[str, ...] = ()
     placement_rules: tuple[Mapping[str, Any], ...] = ()  # those of the group `pd`
@@ -121,6 +140,7 @@ class Survey:
     unread: tuple[str, ...] = ()  # cluster-wide facts that could not be read, such as "locks"
     short_regions: int = 0  # regions with a missing or down replica
     small_regions: int = 0
+    region_sizes_mib: Mapping[int, int] = field(default_factory=dict)  # of regions that are due for a split, by ID
     traffic: Mapping[str, tuple[RegionTraffic, ...]] = field(default_factory=dict)  # "write", "read" -> busiest first
     gc_age_s: float | None = None  # of the GC safe point; infinite if it has never advanced
     safe_point_ages_s: Mapping[str, float] = field(default_factory=dict)  # by service
@@ -149,8 +169,15 @@ class Survey:
         """A PD member to use in commands, active if possible."""
         return max(self.pds, key=lambda pd: pd.is_active, default=SurveyedMember(""))
 
+    def setting_in_effect(self, name: str, default: Any = None) -> Any:
+        temporary = (self.temporary_settings or {}).get(name)
+        return temporary.value if temporary else self.settings.get(name, default)
+
     def pd_ctl(self, arguments: str) -> str:
         return f"pd-ctl -u {shlex.quote(self.any_pd.url)}{self.any_pd.tls_options()} {arguments}"
+
+    def etcdctl(self, arguments: str) -> str:
+        return f"etcdctl --endpoints {shlex.quote(self.any_pd.url)}{self.any_pd.tls_options()} {arguments}"
 
     def act(self, action: str, *flags: str, **arguments: object) -> str:
         """Format a `drillyard act` command. Values come from the cluster, so they are quoted for the shell."""

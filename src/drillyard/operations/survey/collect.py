@@ -10,7 +10,7 @@ from heapq import nlargest
 from drillyard.health.checks import HealthCheck
 from drillyard.health.findings import metrics
 from drillyard.health.findings.applications import OLD_TRANSACTION_S
-from drillyard.health.findings.disks import PD_HUNG_S, PD_SLOW_S
+from drillyard.health.findings.disks import PD_HUNG_S, PD_WARNING_S, needs_another_fsync
 from drillyard.health.findings.metrics import MetricWindow
 from drillyard.health.findings.network import SLOW_LINK_S, round_trips_by_member
 from drillyard.health.findings.overload import is_under_pressure
@@ -18,7 +18,7 @@ from drillyard.health.findings.survey import Survey, SurveyedJob, SurveyedMember
 from drillyard.model.links import CLIENTS
 from drillyard.model.observation import SILENT_STATES
 from drillyard.model.topology import Role
-from drillyard.operations.survey.pd_state import add_pd_state, read_traffic
+from drillyard.operations.survey.pd_state import add_pd_state, read_large_regions, read_traffic
 from drillyard.operations.survey.source import LONG_TIMEOUT_S, SurveySource, essential_timeout_s, or_none
 
 WINDOW_S = 2.0
@@ -51,11 +51,12 @@ class _Surveyor:
             members=tuple(replace(one, metrics=window, clock_offset_s=offset_s) for one, (window, offset_s) in members),
         )
         peers = _choose_peers(survey)
-        inspected, ahead_s, transactions, jobs = await asyncio.gather(
+        inspected, ahead_s, transactions, jobs, sizes = await asyncio.gather(
             asyncio.gather(*(self._inspect(survey, one, peers.get(one.name, [])) for one in survey.members)),
             or_none(self._read_timestamp_skew(survey)),
             or_none(source.transactions(_regions_with_oldest_locks(survey)), LONG_TIMEOUT_S),
             or_none(self._read_jobs()),
+            or_none(read_large_regions(source, survey)),
         )
         inspected = await self._test_doubtful_links(replace(survey, members=tuple(inspected)), peers)
         traffic = await or_none(read_traffic(source)) if any(map(is_under_pressure, inspected)) else None
@@ -67,6 +68,7 @@ class _Surveyor:
             unread=(*survey.unread, "locks") if transactions is None else survey.unread,
             jobs=jobs or (),
             traffic=traffic or {},
+            region_sizes_mib=sizes or {},
         )
 
     async def _scrape(self, member: SurveyedMember) -> tuple[metrics.Samples, float | None]:
@@ -99,7 +101,7 @@ class _Surveyor:
             if not samples:
                 return replace(member, is_unread=True)
             member = replace(member, metrics=MetricWindow(member.metrics.before, samples, self._time() - began))
-            due_at = self._time() + WINDOW_S
+            due_at = self._time() + WINDOW_S / 2
         return member
 
     async def _test_doubtful_links(self, survey: Survey, tested: Mapping[str, list[str]]) -> list[SurveyedMember]:
@@ -175,6 +177,6 @@ def _needs_another_scrape(survey: Survey, member: SurveyedMember) -> bool:
     # PD syncs only every few seconds, so wait for its next fsync.
     is_failing = survey.failed_check in (HealthCheck.PD_QUORUM, HealthCheck.TIMESTAMPS)
     is_suspect = (is_failing and window.highest(metrics.IS_ETCD_LEADER) > 0) or metrics.has_slow_samples(
-        window.before, metrics.WAL_FSYNC, PD_SLOW_S
+        window.before, metrics.WAL_FSYNC, PD_WARNING_S
     )
-    return is_suspect and not window.count(metrics.WAL_FSYNC) and window.seconds < PD_HUNG_S
+    return is_suspect and needs_another_fsync(member) and window.seconds < PD_HUNG_S

@@ -6,6 +6,7 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from contextlib import closing, suppress
+from dataclasses import replace
 from email.utils import parsedate_to_datetime
 from functools import lru_cache
 from typing import Any
@@ -13,6 +14,7 @@ from typing import Any
 import msgspec
 
 from drillyard.access import ClusterAccess
+from drillyard.clients import etcd
 from drillyard.clients.old_locks import sample_old_locks
 from drillyard.clients.pd import create_channel
 from drillyard.clients.pd_api import parse_key_range
@@ -20,14 +22,15 @@ from drillyard.clients.timestamps import physical_ms
 from drillyard.health.findings.applications import OLD_TRANSACTION_S, describe_transaction
 from drillyard.health.findings.metrics import select_relevant_lines
 from drillyard.health.findings.network import SLOW_LINK_S
-from drillyard.health.findings.survey import SurveyedTransaction
+from drillyard.health.findings.survey import SurveyedTransaction, TemporarySetting
 from drillyard.inputs.documents import dotted_items
 from drillyard.model.links import CLIENTS
 from drillyard.model.topology import Role
 from drillyard.operations.applications import list_jobs
 from drillyard.operations.pd_members import timestamp_skew_s
-from drillyard.operations.survey.source import LONG_TIMEOUT_S, QUERY_TIMEOUT_S
+from drillyard.operations.survey.source import LONG_TIMEOUT_S, QUERY_TIMEOUT_S, or_none
 from drillyard.probes.links import measure_round_trip
+from drillyard.wire import keys as codec
 from drillyard.wire.rpc import Channel
 
 MAX_LOCK_SCAN_REGIONS = 128  # up to this size, every region is scanned for locks
@@ -52,6 +55,27 @@ class DirectSource:
 
     async def count_regions(self, check: str) -> int:
         return (await self._cluster.pd.count_regions_in_check(check, 0)).count
+
+    async def temporary_settings(self) -> Mapping[str, TemporarySetting]:
+        found = await self._cluster.request_etcd("kv/range", etcd.prefix_range(etcd.TTL_CONFIG_PREFIX))
+        texts, settings = etcd.decode_range(found, etcd.TTL_CONFIG_PREFIX), {}
+        for (name, text), pair in zip(texts.items(), found.get("kvs", ()), strict=True):
+            try:
+                value: float | str = float(text)
+            except ValueError:
+                if text not in ("true", "false"):
+                    continue  # PD ignores it too
+                value = text
+            is_store_limit = "-peer-" in name  # there may be hundreds, and each lease costs a request
+            settings[name] = TemporarySetting(value, None if is_store_limit else await self._lease_left_s(pair))
+        return settings
+
+    async def _lease_left_s(self, pair: Mapping[str, Any]) -> float | None:
+        lease = await or_none(self._cluster.request_etcd("lease/timetolive", {"ID": pair.get("lease", 0)}))
+        return max(0.0, float(lease.get("TTL", 0))) if lease else None
+
+    async def region_label_rules(self) -> Sequence[Mapping[str, Any]]:
+        return await self._cluster.pd.request_once("GET", "/config/region-label/rules") or ()
 
     async def metrics(self, member: str) -> tuple[str, float | None]:
         began = self.now()
@@ -108,11 +132,22 @@ class DirectSource:
         for lock in locks:
             ttls[lock.lock_version][lock.key] = lock.lock_ttl / 1000
         return tuple(
-            describe_transaction((now_ms - physical_ms(start)) / 1000, own.values()) for start, own in ttls.items()
+            _locate(describe_transaction((now_ms - physical_ms(start)) / 1000, own.values()), list(own), regions)
+            for start, own in ttls.items()
         )
 
     async def jobs(self) -> Sequence[Mapping[str, Any]]:
         return await list_jobs(self._cluster)
+
+
+def _locate(transaction: SurveyedTransaction, keys: Sequence[bytes], regions: Sequence[Any]) -> SurveyedTransaction:
+    """Add the first locked key that is in one of the regions, and that region's leader."""
+    for key in sorted(map(codec.encode, keys)):
+        for region in filter(None, regions):
+            start, end = parse_key_range(region)
+            if start <= key and (not end or key < end):
+                return replace(transaction, key=key, store_id=region.get("leader", {}).get("store_id", 0))
+    return transaction
 
 
 @lru_cache(maxsize=128)  # most sections are the same on all stores

@@ -9,9 +9,13 @@ from dataclasses import replace
 from typing import Any
 
 from drillyard.clients import response_parsing
-from drillyard.clients.pd_api import EVICTION
+from drillyard.clients.pd_api import EVICTION, SHORT_LIST
+from drillyard.clients.pd_operators import read_recent_operators
 from drillyard.clients.timestamps import physical_ms
-from drillyard.health.findings.scheduling import MERGE_CHECKER, REPAIR_CHECKERS, is_merging_off
+from drillyard.health.findings import metrics
+from drillyard.health.findings.balance import find_uneven_stores
+from drillyard.health.findings.region_sizes import MERGE_CHECKER, is_merging_off
+from drillyard.health.findings.repair import checkers_in_use
 from drillyard.health.findings.survey import RegionTraffic, StoreRecord, Survey, SurveyedMember
 from drillyard.inputs.documents import dotted_items
 from drillyard.model.observation import ObservedStore, store_at
@@ -29,31 +33,47 @@ async def add_pd_state(source: SurveySource, survey: Survey) -> Survey:
         or_none(_read_schedulers(source), timeout_s),
         or_none(_read_safe_points(source), timeout_s),
     )
-    (stores, settings, scheduling, gc), versions, short, checkers, rules = await asyncio.gather(
+    (stores, settings, scheduling, gc), versions, short, temporary, label_rules, rules = await asyncio.gather(
         essential,
         or_none(_read_pd_versions(source)),
         or_none(_count_short_regions(source, survey)),
-        or_none(_read_paused_checkers(source), timeout_s),  # an old PD has no such API
+        or_none(source.temporary_settings(), timeout_s),
+        or_none(_read_denying_label_rules(source), timeout_s),
         or_none(_read_placement_rules(source), timeout_s),  # fails if placement rules are disabled
     )
     facts = {"stores": stores, "settings": settings, "schedulers": scheduling, "safe points": gc}
     (schedulers, evicted), (gc_age_s, services) = scheduling or (None, ()), gc or (None, {})
-    is_merging = not is_merging_off(settings or {}) and MERGE_CHECKER not in (checkers or ())
-    small = 0 if is_merging else await or_none(source.count_regions("empty-region"))
     members = (replace(member, version=(versions or {}).get(member.name, "")) for member in survey.members)
-    return replace(
+    survey = replace(
         survey,
         members=tuple(_add_store(member, stores or {}, evicted) for member in members),
         settings=settings or {},
         schedulers=schedulers,
-        paused_checkers=checkers or (),
+        temporary_settings=temporary,
+        denying_label_rules=label_rules or (),
+        tiflash={store.name: record for store, record in (stores or {}).items() if store.is_tiflash},
         placement_rules=rules or (),
         unread=tuple(name for name, fact in facts.items() if fact is None),
         gc_age_s=gc_age_s,
         safe_point_ages_s=services,
         short_regions=short or 0,
-        small_regions=small or 0,
     )
+    checkers = (await or_none(_read_paused_checkers(source, survey), timeout_s) if settings else None) or ()
+    is_merging = not is_merging_off(survey) and MERGE_CHECKER not in checkers
+    small = 0 if is_merging else await or_none(source.count_regions("empty-region"))
+    is_uneven = any(find_uneven_stores(survey))
+    recent = await or_none(read_recent_operators(source.pd_get, source.now())) if is_uneven else None
+    return replace(
+        survey, paused_checkers=checkers, small_regions=small or 0, is_balancing=recent.is_balancing if recent else None
+    )
+
+
+async def read_large_regions(source: SurveySource, survey: Survey) -> dict[int, int]:
+    """Return the sizes of regions that are due for a split. PD is asked only if its metrics count any."""
+    if not (count := survey.pd_leader.metrics.highest(metrics.REGION_STATUS) if survey.pd_leader else 0):
+        return {}
+    path = "/regions/check/oversized-region" if count <= SHORT_LIST else f"/regions/size?limit={BUSIEST_REGIONS}"
+    return {int(one["id"]): int(one["approximate_size"]) for one in (await source.pd_get(path))["regions"] or ()}
 
 
 async def read_traffic(source: SurveySource) -> dict[str, tuple[RegionTraffic, ...]]:
@@ -86,6 +106,10 @@ async def _read_stores(source: SurveySource) -> dict[ObservedStore, StoreRecord]
             state=store.state,
             labels={label["key"]: label["value"] for label in entry["store"].get("labels") or ()},
             leaders=store.leader_count,
+            replicas=store.region_count,
+            leader_score=float(status.get("leader_score", 0)),
+            region_score=float(status.get("region_score", 0)),
+            uptime_s=store.last_heartbeat - entry["store"].get("start_timestamp", store.last_heartbeat),
             last_heartbeat=store.last_heartbeat,
             leader_weight=float(status.get("leader_weight", 1)),
             region_weight=float(status.get("region_weight", 1)),
@@ -93,6 +117,7 @@ async def _read_stores(source: SurveySource) -> dict[ObservedStore, StoreRecord]
             used=used / (store.capacity or math.inf),
             free=store.available / store.capacity if store.capacity else 1.0,
             is_low_on_space=store.is_low_on_space,
+            has_few_regions=store.has_few_regions,
             has_room_to_grow=replace(store, used=used).has_room_to_grow,
         )
     return records
@@ -113,9 +138,17 @@ async def _read_schedulers(source: SurveySource) -> tuple[dict[str, bool], Colle
     return {name: name in paused for name in names}, [int(store) for store in eviction.get("store-id-ranges") or ()]
 
 
-async def _read_paused_checkers(source: SurveySource) -> tuple[str, ...]:
-    names = (*REPAIR_CHECKERS, MERGE_CHECKER)
+async def _read_paused_checkers(source: SurveySource, survey: Survey) -> tuple[str, ...]:
+    names = (*checkers_in_use(survey), MERGE_CHECKER)
     return tuple([name for name in names if (await source.pd_get(f"/checker/{name}"))["paused"]])
+
+
+async def _read_denying_label_rules(source: SurveySource) -> tuple[str, ...]:
+    return tuple(
+        rule["id"]
+        for rule in await source.region_label_rules()
+        if any(one["key"] == "schedule" and one["value"].lower() == "deny" for one in rule["labels"])
+    )
 
 
 async def _read_placement_rules(source: SurveySource) -> tuple[dict[str, Any], ...]:

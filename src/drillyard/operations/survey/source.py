@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import Any, Protocol, TypeVar
 
 from drillyard.errors import DrillyardError
-from drillyard.health.findings.survey import Survey, SurveyedTransaction
+from drillyard.health.findings.survey import Survey, SurveyedTransaction, TemporarySetting
 
 QUERY_TIMEOUT_S, LONG_TIMEOUT_S = 2.0, 8.0
 MALFORMED = (LookupError, TypeError, ValueError, AttributeError)  # what parsing an unexpected response raises
@@ -24,6 +24,10 @@ class SurveySource(Protocol):
     async def pd_get(self, path: str) -> Any: ...
 
     async def count_regions(self, check: str) -> int: ...
+
+    async def temporary_settings(self) -> Mapping[str, TemporarySetting]: ...
+
+    async def region_label_rules(self) -> Sequence[Mapping[str, Any]]: ...
 
     async def metrics(self, member: str) -> tuple[str, float | None]:
         """Return the member's metrics in Prometheus' text format, and its clock's offset in seconds if known."""

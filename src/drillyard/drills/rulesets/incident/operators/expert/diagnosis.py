@@ -17,7 +17,7 @@ from drillyard.health.checks import HealthCheck
 from drillyard.health.exits import ExitedMember
 from drillyard.health.findings import metrics
 from drillyard.health.findings.rules import find_all
-from drillyard.health.findings.survey import Survey, SurveyedHost, SurveyedMember, SurveyedTransaction
+from drillyard.health.findings.survey import Survey, SurveyedHost, SurveyedMember, SurveyedTransaction, TemporarySetting
 from drillyard.model.member import DeployedMember, Exit
 from drillyard.model.topology import Role
 from drillyard.operations.survey.collect import take_survey
@@ -95,6 +95,12 @@ class _SessionSource:
 
     async def count_regions(self, check: str) -> int:
         return int((await self.pd_get(f"/regions/check/{check}"))["count"])
+
+    async def temporary_settings(self) -> Mapping[str, TemporarySetting]:
+        return {}
+
+    async def region_label_rules(self) -> Sequence[Mapping[str, Any]]:
+        return ()
 
     async def metrics(self, member: str) -> tuple[str, None]:
         names = PD_METRICS if member in await self._view.running_members("pd") else STORE_METRICS
