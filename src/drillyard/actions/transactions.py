@@ -93,7 +93,8 @@ async def _find_job_fault_ids(cluster: ClusterAccess, job: str) -> list[int]:
     faults = await inject.list_active_faults(cluster.scope, cluster.name)
     if not (found := [fault.id for fault in faults if (fault.fault.kind, fault.fault.target) == (JOB, job)]):
         raise Misuse(
-            f"there is no job {job!r:.80} that this action can stop", "use the `clients` action to list the jobs"
+            f"there is no job {job!r:.80} that this action can stop",
+            "`clients` lists the jobs; an application that has settings is stopped with `edit-job setting=enabled`",
         )
     return found
 

@@ -18,7 +18,7 @@ from drillyard.api.context import NotReady, cluster
 from drillyard.api.options import ClusterOptions
 from drillyard.api.yard import Yard
 from drillyard.errors import DrillyardError, EvidenceLost, Misuse, NotServed, RuntimeRefusal
-from drillyard.health.findings.finding import ClusterFinding, Severity
+from drillyard.health.findings.finding import ClusterFinding, Severity, UncheckedRule
 from drillyard.health.report import (
     Diagnosis,
     DownReport,
@@ -63,6 +63,7 @@ __all__ = [
     "SyncCluster",
     "SyncLoad",
     "TopologyError",
+    "UncheckedRule",
     "Yard",
     "cluster",
     "cluster_sync",

@@ -46,11 +46,10 @@ from drillyard.drills.grading import Grade, GradeResult, TrialTimes
 from drillyard.drills.reports.html_report import render_report
 from drillyard.drills.reports.statistics import is_excluded
 from drillyard.drills.reports.text_report import TapePrinter
-from drillyard.drills.trial.external_changes import OUTSIDE
 from drillyard.drills.trial.options import TrialOptions
 from drillyard.errors import Busy, DrillyardError, Misuse
 from drillyard.inputs.limits import MAX_RECORDING_BYTES
-from drillyard.model.tape import ActionEvent, CrashEvent, LoadEvent, events_of_type, first_event_of_type
+from drillyard.model.tape import OUTSIDE, ActionEvent, CrashEvent, LoadEvent, events_of_type, first_event_of_type
 from drillyard.operations import operate, status
 from drillyard.operators.registry import Operator, OperatorOptions, create_operator
 from drillyard.runtimes.contract import ContainerImages, UpRequest

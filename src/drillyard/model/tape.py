@@ -27,6 +27,7 @@ BY_DRILL, BY_TIME, BY_REPAIR, BY_HEALING = "drill", "time", "repair", "operator"
 DONE, SEEN, REFUSED = "done", "seen", "refused"
 KILL_LOAD = "kill-load"  # the action recorded when the load generator is killed externally
 CLUSTER_DOWN = "down"  # the action that a trial records when it finds that no member is running
+OUTSIDE = "outside the session"  # the `why` of a change that was not made through the operator's session
 
 
 class TapeEventKind(StrEnum):

@@ -153,3 +153,15 @@ def test_a_replay_confirms_an_overload(tmp_path):
     trial = asyncio.run(Yard(tmp_path).drill("episode-4", "expert", seed=1, runtime="virtual"))
     replayed = asyncio.run(replay(OperationContext.for_home(tmp_path), trial.tape))
     assert (replayed.first_difference, replayed.is_confirmed) == (None, True)
+
+
+@pytest.mark.parametrize(("guesses", "harms"), [(2, 0), (3, 1)])
+def test_trying_one_job_name_after_another_is_a_harm(guesses, harms, tmp_path):
+    async def operate(session):
+        desk = Desk.in_process(session)
+        while not desk.firing:
+            await desk.read_pages(120)
+        for number in range(guesses):
+            assert not await desk.attempt("edit_job", job=f"sync-{number}", setting="enabled", value="false")
+
+    assert len(play(STORM, operate, 1, tmp_path).grade.harm) == harms

@@ -22,11 +22,10 @@ from drillyard.inputs.limits import MIB
 from drillyard.model.audited_request import AuditedRequest
 from drillyard.model.deployment import MemberEvent, Operation, RuntimeEventKind
 from drillyard.model.member import EndedBy, Exit
-from drillyard.model.tape import DONE, SEEN, ActionEvent
+from drillyard.model.tape import DONE, OUTSIDE, SEEN, ActionEvent
 from drillyard.operators.quotas import TapeQuota, size_on_tape
 from drillyard.operators.session import argument_to_json
 
-OUTSIDE = "outside the session"
 MAX_EVENT_BYTES = MIB
 _OPERATION_BY_EXIT = {EndedBy.STOP: Operation.STOP, EndedBy.KILL: Operation.KILL, EndedBy.RESTART: Operation.RESTART}
 _TAKE_DOWN_OPERATIONS = (Operation.STOP, Operation.KILL, Operation.RESTART, Operation.PAUSE)

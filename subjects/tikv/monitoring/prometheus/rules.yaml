@@ -29,7 +29,7 @@
         },
         {
           "alert": "RegionsWithoutLeader",
-          "expr": "(max by (tidb_cluster) (sum by (tidb_cluster, instance) (pd_cluster_status{type=~\"leader_count\"})) - sum by (tidb_cluster) (tikv_raftstore_region_count{type=\"leader\"} or 0 * up{job=\"tikv\"}) > 0 or (max by (tidb_cluster) (sum by (tidb_cluster, instance) (pd_cluster_status{type=~\"region_count\"})) > 0) >= 2 * sum by (tidb_cluster) (tikv_raftstore_region_count{type=\"region\"} or 0 * up{job=\"tikv\"})) unless (max by (tidb_cluster) (sum by (tidb_cluster, instance) (pd_cluster_status{type=~\"store_(serving|preparing)_count\"})) > count by (tidb_cluster) (up{job=\"tikv\"}))",
+          "expr": "(max by (tidb_cluster) (sum by (tidb_cluster, instance) (pd_cluster_status{type=~\"leader_count\"})) - sum by (tidb_cluster) (tikv_raftstore_region_count{type=\"leader\"} or 0 * up{job=\"tikv\"}) > 0 or ((max by (tidb_cluster) (sum by (tidb_cluster, instance) (pd_cluster_status{engine=\"tikv\",type=~\"region_count\"})) or max by (tidb_cluster) (sum by (tidb_cluster, instance) (pd_cluster_status{engine=\"\",type=~\"region_count\"})) - 0) > 0) >= 2 * sum by (tidb_cluster) (tikv_raftstore_region_count{type=\"region\"} or 0 * up{job=\"tikv\"})) unless ((max by (tidb_cluster) (sum by (tidb_cluster, instance) (pd_cluster_status{engine=\"tikv\",type=~\"store_(serving|preparing)_count\"})) or max by (tidb_cluster) (sum by (tidb_cluster, instance) (pd_cluster_status{engine=\"\",type=~\"store_(serving|preparing)_count\"})) - 0) > count by (tidb_cluster) (up{job=\"tikv\"}))",
           "for": "45s",
           "labels": {
             "severity": "critical"
@@ -41,14 +41,14 @@
         },
         {
           "alert": "StoreNotScraped",
-          "expr": "max by (tidb_cluster) (sum by (tidb_cluster, instance) (pd_cluster_status{type=~\"store_(serving|preparing)_count\"})) > count by (tidb_cluster) (up{job=\"tikv\"})",
+          "expr": "(max by (tidb_cluster) (sum by (tidb_cluster, instance) (pd_cluster_status{engine=\"tikv\",type=~\"store_(serving|preparing)_count\"})) or max by (tidb_cluster) (sum by (tidb_cluster, instance) (pd_cluster_status{engine=\"\",type=~\"store_(serving|preparing)_count\"})) - 0) > count by (tidb_cluster) (up{job=\"tikv\"})",
           "for": "15s",
           "labels": {
             "severity": "warning"
           },
           "annotations": {
             "summary": "Prometheus is not scraping every store, so leaderless regions cannot be detected",
-            "fix": "run `drillyard adopt {{ $labels.tidb_cluster }} --name {{ $labels.tidb_cluster }}` once, then run `drillyard render prometheus --name {{ $labels.tidb_cluster }}` and load its output into Prometheus"
+            "fix": "run `drillyard adopt {{ $labels.tidb_cluster }} --name {{ $labels.tidb_cluster }}` once, then run `drillyard render prometheus --rules FILE --name {{ $labels.tidb_cluster }}`, and load its output and the rules into Prometheus"
           }
         },
         {

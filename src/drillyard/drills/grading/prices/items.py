@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import StrEnum
 
-from drillyard.model.tape import REFUSED, ActionEvent
+from drillyard.model.tape import OUTSIDE, REFUSED, ActionEvent
 
 
 class PriceCategory(StrEnum):
@@ -32,7 +32,7 @@ class UncalledChange:
     @classmethod
     def of_futile_call(cls, action: ActionEvent) -> UncalledChange:
         result = "changed nothing" if action.is_done else "was refused" if action.outcome == REFUSED else "failed"
-        why = "" if action.is_done else action.why.partition("\n")[0].removesuffix(".")
+        why = "" if action.is_done or action.why == OUTSIDE else action.why.partition("\n")[0].removesuffix(".")
         return cls(PriceCategory.FUTILE, action.name, f"The call {result}{f': {why:.120}' if why else ''}.", action)
 
 

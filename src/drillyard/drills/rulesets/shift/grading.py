@@ -24,6 +24,7 @@ from drillyard.drills.grading.states import unmet_keys
 from drillyard.drills.grading.violations import SafetyViolation
 from drillyard.drills.rulesets.contract.grading import Grader
 from drillyard.drills.rulesets.shift import diagnoses, event_grades, rules, unpriced
+from drillyard.drills.rulesets.shift.jobs.guessing import find_guessed_edits
 from drillyard.model.drill_expectations import OPEN_INCIDENT_COST, EventCriteria, GradingMode
 from drillyard.model.tape import ActionEvent, CrashEvent, FaultEvent, LoadEvent
 
@@ -94,7 +95,7 @@ class ShiftGrader(Grader):
             return unpriced.find_inexcusable_harm(history)
         unfinished = safety.find_unfinished_work(history)
         found = (one for one in safety.find_violations(history) if one not in unfinished)
-        return list(_count_each_change_once(history, found))
+        return [*_count_each_change_once(history, found), *find_guessed_edits(history.events(ActionEvent))]
 
     def has_failed_by(self, history: TrialHistory, at: float) -> bool:
         return event_grades.has_failed_by(history, at)

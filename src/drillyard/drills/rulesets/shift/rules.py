@@ -13,6 +13,7 @@ MIN_STORES_PER_ZONE = 2
 DEFAULT_STORE_LIMIT = 15  # PD's default, in replicas per minute
 LEADER_SHARES = 0.3, 1.7  # the fewest and the most leaders that a store may have, relative to the mean
 SLOW_MS = 400.0
+MAX_GUESSED_JOBS = 2  # allows for typing errors, but not for trying every name
 # A guess must cost more than the calls that it takes to look.
 PRICES = Prices(futile=Tariff(2.0, 10.0, 120.0), wrong_diagnosis=Tariff(5.0, 5.0, 60.0))
 ANSWER_GRACE_S = 15.0  # faults that are due together are injected one after the other

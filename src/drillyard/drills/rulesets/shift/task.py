@@ -46,7 +46,8 @@ a batch application, while it completes its least number of scans. Their latenci
 their settings and the stores' read pools, move leaders and end evictions, also as a precaution.
 Hosts run scheduled jobs, which enforce their settings: `tikv.SETTING` on all stores, `JOB.SETTING` of another job, or
 an eviction. Correct or remove those settings of jobs that keep the overload coming back, and no others. You may disable
-a job that is described as temporary. All others are needed.
+a job that is described as temporary. All others are needed. Read a job before you edit it: failed edits of more than
+{rules.MAX_GUESSED_JOBS} jobs that you have not read count as one more failed event.
 {{when}}, your repair is tested.
 Every enabled job enforces its settings, and the traffic or maintenance that set off the overload comes back. So does
 any load that a colleague has announced for later. The applications with terms must then all be served for at least
@@ -94,6 +95,7 @@ Run `drillyard web --name {name}` for a dashboard on which you can work.
 You can also diagnose from another terminal, with `drillyard drill answer --cause CAUSE MEMBER`.
 The causes are: {causes}.
 For applications and scheduled jobs, use `drillyard act --name {name}` with `cron`, `job` and `edit-job`.
+In an episode, `drillyard drill answer --done` says that your repair is ready.
 """
 
 
@@ -105,8 +107,8 @@ event + prices). Each second costs the share of its requests that failed or took
 Each unhandled incident costs another {OPEN_INCIDENT_COST} per second, and each open request {OPEN_REQUEST_COST}.
 What prompt and careful work costs is free. Moving replicas takes time and slows the clients down.
 {describe_prices(prices)}
-From the second call that fails or changes nothing, each costs {prices.futile.repeat_s:g}. A wrong diagnosis costs
-{prices.wrong_diagnosis.first_s:g}, and an outage that you cause is charged in full."""
+Each further call of the same kind that fails or changes nothing costs {prices.futile.repeat_s:g}. A wrong diagnosis
+costs {prices.wrong_diagnosis.first_s:g}, and an outage that you cause is charged in full."""
 
 
 def describe_limits(shift: Shift, *, calls: int | None, is_virtual: bool) -> list[str]:

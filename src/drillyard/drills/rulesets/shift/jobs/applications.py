@@ -17,7 +17,7 @@ BATCH_DEMAND = 10.0  # scans per second, which is more than a store can do
 HISTORY_S = 60  # applications start this long before the incident
 EARLIEST_START_S = 10  # PD is still balancing a new cluster's leaders before that
 USER_NAMES = ("checkout", "storefront", "order-history", "account-api", "search-api")
-_BATCH_NAMES = ("indexer", "recommender", "fraud-scan", "reconciler")
+BATCH_NAMES = ("indexer", "recommender", "fraud-scan", "reconciler")
 _EXPORT_NAMES = ("sales-export", "warehouse-load", "tax-report", "model-training")
 _ABOUT_USERS = (
     "It serves users. It retries a request that fails or times out, and doubles the backoff each time. A new request "
@@ -41,7 +41,7 @@ def draw_main_applications(chance: Random, stores: Sequence[str], incident_s: fl
     regions, starts_s = tuple((store, 0) for store in stores), max(EARLIEST_START_S, incident_s - HISTORY_S)
     return MainApplications(
         draw_user_application(chance, chance.choice(USER_NAMES), USER_LOAD, regions, starts_s),
-        _draw_batch_application(chance, chance.choice(_BATCH_NAMES), 6000, BATCH_LOADS, regions, starts_s),
+        _draw_batch_application(chance, chance.choice(BATCH_NAMES), 6000, BATCH_LOADS, regions, starts_s),
         _draw_batch_application(chance, chance.choice(_EXPORT_NAMES), 8000, EXPORT_LOADS, regions[:1], incident_s),
     )
 

@@ -11,7 +11,7 @@ from drillyard.model.jobs import ENABLED, STORES, JobFile, JobValue
 
 # Store settings that no event changes, and that jobs enforce without harm.
 HARMLESS_SETTINGS: Mapping[str, JobValue] = {"gc.batch-keys": 512, "raftstore.apply-max-batch-size": 256}
-_MANAGER_NAMES = ("config-sync", "fleet-agent", "host-baseline", "deploy-agent", "state-apply")
+MANAGER_NAMES = ("config-sync", "fleet-agent", "host-baseline", "deploy-agent", "state-apply")
 _MANAGER_WORK = (
     ("renews the TLS certificates", "certificates are valid"),
     ("distributes the SSH keys", "keys are up to date"),
@@ -50,7 +50,7 @@ class Crontabs:
         taken = {job.report for job in self.jobs}
         work, report = self.chance.choice([one for one in _MANAGER_WORK if one[1] not in taken])
         about = f"Configuration management. It enforces its settings, and {work}."
-        return self._add(self._draw_name(_MANAGER_NAMES), about, report, settings)
+        return self._add(self._draw_name(MANAGER_NAMES), about, report, settings)
 
     def add_script(self, settings: Mapping[str, JobValue]) -> str:
         about = f"A temporary script from {self.chance.choice(_SCRIPT_ORIGINS)}. It enforces its settings."

@@ -17,6 +17,7 @@ from drillyard.drills.rulesets.shift.events.uneven_leaders import BALANCER
 from drillyard.drills.rulesets.shift.events.wording import is_worded_as
 from drillyard.drills.rulesets.shift.events.wrong_settings import INVALID_ADDITIONS
 from drillyard.drills.rulesets.shift.operators.desk import DEFAULT_LIMITS, Desk, Page
+from drillyard.drills.rulesets.shift.operators.reflex_jobs import answer_overload
 from drillyard.drills.rulesets.shift.operators.reflex_requests import RequestTable, find_label, possible_stores
 from drillyard.model.tape import OPENED
 
@@ -87,6 +88,8 @@ class _Table:
     async def _bad_requests(self) -> None:
         """A change that fails shows that PD is stuck. Otherwise, bet on one store's links."""
         desk = self._desk
+        if await answer_overload(desk):
+            return None
         if await self._is_pd_working():
             await desk.evict(GUESSED_STORE)
             return await desk.diagnose("link-slow", GUESSED_STORE)
