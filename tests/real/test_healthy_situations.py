@@ -13,6 +13,7 @@ from drillyard.health.incidents import MIN_DURATION_S, Symptom
 from drillyard.watch.finding_tracker import FindingsUpdate
 from drillyard.wire import keys
 from tests.support.incident_log import record_incidents
+from tests.support.removals import follow_a_removal
 from tests.support.shell import Shell
 from tests.support.waiting import until_async
 
@@ -179,5 +180,13 @@ def test_an_attached_store_may_be_down_once_while_its_leaders_are_evicted(tmp_pa
                 await scene.pd.stop_evicting_leaders(store_id)
             await until_async(lambda: f"store-down/tikv-{store_id}" in opened, "the incident opens")
             assert [one.cause for one in await scene.views[1].findings()] == ["store-down"]
+
+    asyncio.run(scenario())
+
+
+def test_a_removal_fails_verify_only_once_it_has_stalled(tmp_path):
+    async def scenario():
+        async with watched_cluster(tmp_path, pd=1, tikv=4) as scene, scene.views[0]._access() as cluster:
+            await follow_a_removal(cluster)
 
     asyncio.run(scenario())

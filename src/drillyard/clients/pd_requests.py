@@ -94,7 +94,7 @@ class PdMemberTransport:
         answer = await self._http.get(
             request.full_path, timeout_s=timeout_s, headers=request.headers, head_bytes=request.head_bytes
         )
-        return _parse_response(self._http.address, answer)
+        return _parse_response(self._http.address, request.method, answer)
 
     def close(self) -> None:
         self._http.close()
@@ -160,7 +160,7 @@ async def _send(client: HttpClient, request: PdRequest) -> Any:
     answer = await send(path, timeout_s=timeout_s, headers=_CALLER_HEADERS, head_bytes=request.head_bytes)
     if answer.status == 200 and request.method != "GET" and request.path.startswith(RESOURCES):
         return answer.text
-    return _parse_response(client.address, answer)
+    return _parse_response(client.address, request.method, answer)
 
 
 async def _send_to_all(pds: RunningPds, request: PdRequest) -> Any:
@@ -178,14 +178,17 @@ async def _send_to_all(pds: RunningPds, request: PdRequest) -> Any:
         await asyncio.gather(*asking, return_exceptions=True)
 
 
-def _parse_response(address: str, answer: HttpClientResponse) -> Any:
+def _parse_response(address: str, method: str, answer: HttpClientResponse) -> Any:
     if answer.status != 200:
         raise PdHttpError(address, answer)
-    return (
-        response_parsing.parse_truncated_regions(answer.body.decode(errors="replace"))
-        if answer.is_cut
-        else answer.json()
-    )
+    if answer.is_cut:
+        return response_parsing.parse_truncated_regions(answer.body.decode(errors="replace"))
+    try:
+        return answer.json()
+    except CallFailed:
+        if method == "GET" or not answer.header("content-type").startswith("text/plain"):
+            raise
+        return answer.body.decode(errors="replace")  # PD confirms a few changes in plain text
 
 
 def _is_retryable(request: PdRequest, failed: CallFailed) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import signal
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
@@ -44,6 +45,10 @@ def pause_checker(name: str) -> str:
     return f"""act pd-send method=POST path=/checker/{name} 'body={{"delay": 9999}}' --yes"""
 
 
+def post(path: str, body: object) -> str:
+    return f"act pd-send method=POST 'path={path}' 'body={json.dumps(body)}' --yes"
+
+
 def each(command: str, names=STORES) -> list[str]:
     return [command.replace("{}", name) for name in names]
 
@@ -69,6 +74,19 @@ REMOVE = "act remove-store member=tikv1 --yes"
 CACHE = "act edit-config member=tikv1 setting=storage.block-cache.capacity value={} --yes"
 ENTRY_SIZE = "act set-store-config member=tikv1 setting=raftstore.raft-entry-max-size value={} --yes"
 CUT_FROM_PD = each(fault("cut tikv1 --peer {}"), PDS)
+IMPORT = post("/config?ttlSecond=3600", {"schedule.replica-schedule-limit": 0})
+REJECT_LEADERS = post(
+    "/config/label-property", {"type": "reject-leader", "action": "set", "label-key": "zone", "label-value": "a"}
+)
+DENY_SCHEDULING = post(
+    "/config/region-label/rule",
+    {
+        "id": "import",
+        "labels": [{"key": "schedule", "value": "deny"}],
+        "rule_type": "key-range",
+        "data": [{"start_key": "", "end_key": ""}],
+    },
+)
 TRY_UP = do.attempt("up --timeout 10")
 
 EXITS = [
@@ -230,14 +248,32 @@ SCHEDULING = [
     *(
         Case("repair-off", [setting(name, wrong)], [f"act set setting={name} value={usual}"], says=ASK, when=name)
         for name, wrong, usual in (
-            ("schedule.enable-make-up-replica", "false", "true"),
-            ("schedule.enable-remove-down-replica", "false", "true"),
+            ("schedule.scheduler-max-waiting-operator", 0, 5),
+            ("schedule.patrol-region-interval", "1m", "10ms"),
             ("schedule.max-store-down-time", "48h", "30m"),
         )
     ),
     *(
         Case(cause, [pause_checker(name), *more], [f"act pd-send */checker/{name} *"], says=ASK, when=f"{name} paused")
         for cause, name, more in (("repair-off", "rule", []), ("merge-off", "merge", [do.split(40)]))
+    ),
+    Case(
+        "repair-off",
+        [setting("schedule.enable-make-up-replica", "false")],
+        ["act set *enable-make-up-replica value=true"],
+        when="without placement rules",
+        pd_config={"replication.enable-placement-rules": False},
+    ),
+    Case("repair-off", [IMPORT], ["act pd-send *ttlSecond=0*"], says=ASK, when="for a limited time"),
+    Case("balance-off", [*labels("zone", "abc"), REJECT_LEADERS], ["act pd-send */label-property *"], when="by label"),
+    Case("balance-off", [DENY_SCHEDULING], ["act pd-send method=DELETE */rule/import *"], when="by region label"),
+    Case(
+        "region-oversized",
+        [],
+        ["act split-region *"],
+        [*each("act edit-config member={} setting=emulator.nominal-region-size value=96MB --yes"), *each("restart {}")],
+        when="by its nominal size, which a split does not halve",
+        tikv_config={"emulator.nominal-region-size": "1200MB"},
     ),
     Case("balance-off", [setting("schedule.leader-schedule-limit", 0)], ["act set *leader-schedule-limit value=4"]),
     Case(
@@ -342,5 +378,7 @@ NOT_PROVOKED = {
         "needs Kubernetes; test_kubernetes.py follows the fix",
     ),
     "crash-loop": "needs Kubernetes; test_kubernetes.py brings it about, and its fix only starts the member",
+    "stores-uneven": "PD must fail to balance for no known reason; the fix only says what to read",
+    "safe-point-ahead": "it drops old versions, and the fix is to wait",
     "removed": "needs Docker; test_compose_failures.py follows the fix",
 }
