@@ -55,6 +55,7 @@ _USES_OF_ABILITIES = {
     Ability.HOST: "adds files or processes to a host",
     Ability.CLOCK: "shifts a clock",
     Ability.PORT_RULES: "blocks a port",
+    Ability.SLOW_START: "slows a store's start",
 }
 
 

@@ -71,6 +71,6 @@ KINDS = (
             FaultOption("region_ms", 4000.0, "Time taken to read each region's Raft log, in milliseconds.", least=1.0),
         ),
         effect_within_s=2 * NORMAL_STARTUP_S,
-        needs=frozenset({Ability.SYNC_DELAY}),
+        needs=frozenset({Ability.SLOW_START}),
     ),
 )

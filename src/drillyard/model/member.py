@@ -33,6 +33,7 @@ class Ability(StrEnum):
     HOST = "have files and processes added to its host"
     CLOCK = "have its clock shifted"
     PORT_RULES = "have one of its ports blocked"
+    SLOW_START = "have its start slowed"
 
 
 class EndedBy(StrEnum):

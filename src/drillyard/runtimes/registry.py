@@ -48,7 +48,7 @@ class RuntimeEntry:
 
 
 _RELAY_ABILITIES = frozenset({Ability.LINK_RULES, Ability.PORT_RULES})
-_EMULATOR_ABILITIES = frozenset({Ability.SYNC_DELAY, Ability.CLOCK})
+_EMULATOR_ABILITIES = frozenset({Ability.SYNC_DELAY, Ability.SLOW_START, Ability.CLOCK})
 LOCAL = RuntimeEntry(
     "local",
     "plan.json",
