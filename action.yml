@@ -30,7 +30,7 @@ inputs:
   tikv-image:
     description: Container image for TiKV.
   relays:
-    description: Whether to put proxies in front of real servers, to allow network faults.
+    description: Whether to put proxies in front of real servers, to allow network faults and slow disks.
     default: "false"
   timeout:
     description: How long to wait for the health checks to pass, such as 90s. The default is 60s.

@@ -29,12 +29,20 @@ dropped |
 | `stutter` | Signals | Signals | ptrace |
 | `low-space` | A limit inside the store | A sparse file | A sparse file |
 | `old-logs`, `growing-logs` | A limit inside the store | A sparse file | Not supported |
-| `slow-disk` | The member waits before each fsync | Not supported | Not supported |
+| `slow-disk` | The member waits before each fsync | The relay delays each fsync | Not supported |
 | `take-port` | A helper process binds the port | A helper process binds the port | Not supported |
 
 - **Relays.** `drillyard up --tikv-binary FILE --relays` puts a TCP proxy on each real server's ports and moves the
   server to another loopback address. All traffic goes through the proxy, so do not use relays for benchmarks. Drills
   start relays automatically when they need them.
+- **Slow disks.** Behind a relay, a real server runs under a seccomp filter that makes `fsync` and `fdatasync` wait for
+  the relay. Other system calls are not intercepted, and nothing is traced, so `kernel.yama.ptrace_scope` does not
+  matter. The delay is constant, and a member with a hung disk can still be paused and killed. The reported effect is
+  the duration of one extra fsync, which the relay makes under the same filter. If the relay is killed, the server's
+  fsyncs fail until you restart the member.
+- **Hosts for slow disks.** The filter needs Linux 5.5 on x86-64 or ARM64. On other hosts, and in a sandbox that forbids
+  or already uses seccomp notifications, `slow-disk` is refused with the reason. It has been tested on x86-64 with a
+  real PD, but not with a real TiKV.
 - **Packet loss.** Traffic between local members is delayed but never dropped. It resumes as soon as a partition heals,
   and a lost packet is simulated as a delay of at least 200 ms. Containers really lose packets, so TCP takes a while to
   retransmit them after a long partition. A new connection to a container incurs the added latency twice.
@@ -43,8 +51,8 @@ dropped |
   sidecar uses `python:3-alpine`, or the image in `DRILLYARD_RELAY_IMAGE`. Under Docker, network faults need Linux 5.12
   with nf_tables and nfnetlink_queue.
 - **Restarts.** Faults that survive a member's restart are reapplied within a few seconds.
-- **The fault guard.** This background process injects and undoes faults. If it is killed, network faults end, as does
-  `stutter` on a container. The next command starts a new guard, which resumes or undoes each fault.
+- **The fault guard.** This background process injects and undoes faults. If it is killed, network faults and slow
+  disks end, as does `stutter` on a container. The next command starts a new guard, which resumes or undoes each fault.
 - **The sparse file.** TiKV counts the length of `snap/del_range_placeholder` in its data directory as used space,
   although the file occupies no disk space. Real TiKV 8.5.5 measures its disk only once a minute, so the effect is
   delayed.
@@ -53,9 +61,9 @@ dropped |
   [topology file](../guides/topology.md). Set a small `raftstore.capacity` too, because a real store reserves at least
   5 % of its capacity. Drills that use `low-space` change both settings automatically.
 
-These mechanisms were tested on Linux with PD 8.1 and TiKV 8.1. They have not been tested on macOS, Docker Desktop or
-OrbStack, or with PingCAP's images or `python:3-alpine`. A drill can fail on real servers even if its faults are
-supported there; see [Real servers](../internals/real-servers.md).
+Except for slow disks, these mechanisms were tested on Linux with PD 8.1 and TiKV 8.1. They have not been tested on
+macOS, Docker Desktop or OrbStack, or with PingCAP's images or `python:3-alpine`. A drill can fail on real servers even
+if its faults are supported there; see [Real servers](../internals/real-servers.md).
 """
 
 

@@ -135,7 +135,7 @@ def can_run_on(drill: Drill, asked: UpRequest) -> bool:
 
 
 def build_cluster_request(drill: Drill, asked: UpRequest) -> UpRequest:
-    """Return the cluster request `asked`, extended with the topology, settings and network relays that the drill
+    """Return the cluster request `asked`, extended with the topology, settings and relays that the drill
     needs. Its stores have a fixed capacity, so that a full disk on the host does not look like a symptom.
 
     Raises FaultRefused if a fault is unknown or unsupported, and Misuse if the topology or runtime does not suit the

@@ -40,8 +40,10 @@ IS_REPAIR = "is_repair"  # the guard adds this key to an `Undo`: true if the ope
 
 _HOW_TO_ENABLE = {
     Ability.LINK_RULES: "use the local or compose runtime; real local servers must be started with `--relays`",
-    Ability.PORT_RULES: "use the local runtime, and add `--relays` if you run real servers",
-    **dict.fromkeys((Ability.SYNC_DELAY, Ability.CLOCK), "use emulated members on the local runtime"),
+    **dict.fromkeys(
+        (Ability.PORT_RULES, Ability.SYNC_DELAY), "use the local runtime, and add `--relays` if you run real servers"
+    ),
+    **dict.fromkeys((Ability.SLOW_START, Ability.CLOCK), "use emulated members on the local runtime"),
 }
 
 

@@ -7,12 +7,18 @@ from drillyard.faults.fault import Fault, FaultKind, FaultOption, FaultRefused, 
 from drillyard.model.member import Ability
 
 MAX_MEASURED_FSYNC_MS = 2000.0  # report the effect once an fsync has taken this long, without waiting for it to finish
+HOST_REQUIREMENTS = (
+    "use emulated members, or run real servers on Linux 5.5 or newer (x86-64 or ARM64), "
+    "outside any sandbox that forbids or already uses seccomp notifications"
+)
 
 
 async def _plan_undo(cluster: ClusterAccess, fault: Fault) -> Undo:
     member = cluster.member(fault.target)
     if not member.running or member.paused:
         raise FaultRefused(f"{member.name} is down or paused", "see `drillyard status`")
+    if obstacle := await cluster.disk_control.sync_delay_obstacle(member):
+        raise FaultRefused(f"the disk of {member.name} cannot be slowed: {obstacle}", HOST_REQUIREMENTS)
     return {"member": member.name}
 
 

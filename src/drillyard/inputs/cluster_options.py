@@ -42,7 +42,13 @@ WANTED = (
     Option("port", int, "PORT", "Client port of the first PD member. The other PD members use the ports after it."),
     Option("pd_binary", str, "FILE", "Run this pd-server binary instead of the emulator.", is_file=True),
     Option("tikv_binary", str, "FILE", "Run this tikv-server binary instead of the emulator.", is_file=True),
-    Option("relays", bool, None, "Put proxies in front of real servers, to allow network faults.", default=False),
+    Option(
+        "relays",
+        bool,
+        None,
+        "Put proxies in front of real servers, to allow network faults and slow disks.",
+        default=False,
+    ),
     Option(
         "runtime",
         str,

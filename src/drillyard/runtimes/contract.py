@@ -54,7 +54,7 @@ class UpRequest:
     runtime: str | None = None
     images: ContainerImages | None = None
     port: int | None = None  # client port of the first PD
-    relays: bool = False  # put relays in front of real servers, to support `Ability.LINK_RULES`
+    relays: bool = False  # put relays in front of real servers, for network faults and slow disks
     context: str | None = None  # Kubernetes context
     hides_host: bool = False  # local members report `emulator.host.standard_host` instead of this machine
     namespace: str | None = None  # an existing Kubernetes namespace to run in
@@ -333,6 +333,9 @@ class DiskControl(Protocol):
 
         A store takes up to a minute to notice. Unless this `is_repair`, a runtime may make it notice sooner.
         """
+
+    async def sync_delay_obstacle(self, member: DeployedMember) -> str:
+        """Return why this host cannot delay the fsyncs of a running member that has the ability, or "" if it can."""
 
     async def delay_syncs(self, member: DeployedMember, delay_ms: float) -> float:
         """Add `delay_ms` to every fsync of a running member. The delay expires unless renewed about once a second.

@@ -47,8 +47,8 @@ class RuntimeEntry:
         return import_module(f"{__package__}.{self.name}.{name}")
 
 
-_RELAY_ABILITIES = frozenset({Ability.LINK_RULES, Ability.PORT_RULES})
-_EMULATOR_ABILITIES = frozenset({Ability.SYNC_DELAY, Ability.SLOW_START, Ability.CLOCK})
+_RELAY_ABILITIES = frozenset({Ability.LINK_RULES, Ability.PORT_RULES, Ability.SYNC_DELAY})
+_EMULATOR_ABILITIES = frozenset({Ability.SLOW_START, Ability.CLOCK})
 LOCAL = RuntimeEntry(
     "local",
     "plan.json",

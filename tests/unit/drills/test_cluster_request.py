@@ -25,7 +25,7 @@ REAL = UpRequest(tikv_binary="tikv-server")
 PODS = UpRequest(runtime="kubernetes")
 
 
-def test_only_drills_with_network_faults_use_relays():
+def test_only_drills_that_need_relays_use_them():
     assert (build_cluster_request(CUT, REAL).relays, build_cluster_request(FULL, REAL).relays) == (True, False)
 
 
@@ -65,8 +65,16 @@ def test_unsupported_fault_is_rejected(monkeypatch):
 def test_real_servers_are_rejected_with_what_the_drill_does():
     real = UpRequest(runtime="local", pd_binary="pd-server", tikv_binary="tikv-server")
     with pytest.raises(FaultRefused) as refused:
-        build_cluster_request(catalogue.load("slow-store", 1), real)
-    assert refused.value.problem == "the drill needs emulated servers, because it slows a disk"
+        build_cluster_request(catalogue.load("long-recovery", 1), real)
+    assert refused.value.problem == "the drill needs emulated servers, because it slows a store's start"
+
+
+@pytest.mark.parametrize(
+    "name", ["evicted-on-purpose", "frozen-volume", "pd-disk-hung", "pd-slow-disk", "slow-store", "two-slow-stores"]
+)
+def test_drills_with_a_slow_disk_run_on_real_servers_behind_relays(name):
+    real = UpRequest(runtime="local", pd_binary="pd-server", tikv_binary="tikv-server")
+    assert build_cluster_request(load_for_cluster(name, 1, real), real).relays
 
 
 def test_every_ability_can_be_named_in_a_refusal():
@@ -87,7 +95,10 @@ def test_optional_noise_is_left_out_only_where_it_is_unsupported():
 
 
 @pytest.mark.parametrize("name", catalogue.names("oncall-hard"))
-def test_a_combination_is_chosen_again_only_if_it_is_unsupported(name):
+def test_a_combination_is_chosen_again_only_if_it_is_unsupported(name, monkeypatch):
+    without_slow_disks = replace(registry.LOCAL, by_relays=registry.LOCAL.by_relays - {Ability.SYNC_DELAY})
+    monkeypatch.setitem(registry.RUNTIMES, "local", without_slow_disks)
+    monkeypatch.setattr(registry, "DEFAULT", without_slow_disks)
     kept = set()
     for seed in range(1, 7):
         usual, drill = catalogue.load(name, seed), load_for_cluster(name, seed, REAL)

@@ -14,7 +14,7 @@ from msgspec import Struct, ValidationError, convert
 
 from drillyard.emulator.host.http import HttpRequest, HttpResponse, error_response, json_response
 from drillyard.emulator.host.logs import Logger
-from drillyard.emulator.host.slow_syncs import MAX_TTL_S
+from drillyard.emulator.host.sync_delay_request import MAX_TTL_S
 from drillyard.inputs.documents import parse_json
 from drillyard.system import environment
 

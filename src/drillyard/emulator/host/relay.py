@@ -2,10 +2,10 @@
 
 The relay listens on the server's advertised ports, and the server listens on the same ports at another loopback
 address. Data is forwarded unchanged, so TLS works. The relay keeps a port open only while the server is listening on
-it.
+it. The relay also answers the filter on the server's fsync calls (see `intercepted_syncs`).
 
-Rules are set over a Unix socket. A request is one line of JSON, or `null` to change nothing. The response is the
-current state.
+Faults are set over a Unix socket. A request is one line of JSON: the link rules, or an object that holds the fsync
+delay under the key `controls.SYNCS`. In place of either, `null` changes nothing. The response is the current state.
 """
 
 from __future__ import annotations
@@ -24,12 +24,17 @@ from typing import cast
 
 import msgspec
 
+from drillyard.emulator.host.intercepted_syncs import InterceptedSyncs
 from drillyard.emulator.host.links import LinkFaultController, LinkRules
+from drillyard.emulator.host.sync_delay_request import SyncDelayRequest
+from drillyard.emulator.host.sync_filter import FilterUnavailable
 from drillyard.system.environment import raise_open_files_limit
+from drillyard.wire.controls import SYNCS
 
 POLL_S = 0.02
 
 Address = tuple[str, int]
+SyncListener = int | FilterUnavailable  # the listener of `sync_filter`, or the reason why there is none
 
 
 class _ForwardingProtocol(asyncio.Protocol):
@@ -114,31 +119,58 @@ async def _listen(links: LinkFaultController, advertised: Address, server: Addre
                 await asyncio.sleep(POLL_S)
 
 
+def _control_links(links: LinkFaultController, settings: object) -> object:
+    if (rules := msgspec.convert(settings, LinkRules | None)) is not None:
+        _reject_if_late(rules.not_after)
+        links.set_rules(rules)
+    return links.state()
+
+
+def _control_syncs(syncs: InterceptedSyncs | FilterUnavailable, settings: object) -> object:
+    if isinstance(syncs, FilterUnavailable):
+        return {"obstacle": str(syncs)}
+    if (delay := msgspec.convert(settings, SyncDelayRequest | None)) is not None:
+        _reject_if_late(delay.not_after)
+        syncs.set_delay(delay)
+    return syncs.state()
+
+
+def _reject_if_late(not_after: float) -> None:
+    if time.time() > not_after:
+        raise TimeoutError("the request has expired")
+
+
 async def _handle_control_request(
-    links: LinkFaultController, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    links: LinkFaultController,
+    syncs: InterceptedSyncs | FilterUnavailable,
+    reader: asyncio.StreamReader,
+    writer: asyncio.StreamWriter,
 ) -> None:
     with closing(writer), contextlib.suppress(OSError, msgspec.DecodeError):
-        orders: LinkRules | None = msgspec.convert(msgspec.json.decode(await reader.readline()), LinkRules | None)
-        if orders is not None:
-            if time.time() > orders.not_after:
-                return
-            links.set_rules(orders)
-        writer.write(json.dumps(links.state()).encode())
+        request = msgspec.json.decode(await reader.readline())
+        is_for_syncs = isinstance(request, dict) and SYNCS in request
+        state = _control_syncs(syncs, request[SYNCS]) if is_for_syncs else _control_links(links, request)
+        writer.write(json.dumps(state).encode())
 
 
-async def _serve(control: Path, host: str, inner_host: str, ports: Sequence[int], lifeline: int) -> None:
+async def _serve(
+    control: Path, host: str, inner_host: str, ports: Sequence[int], lifeline: int, sync_listener: SyncListener
+) -> None:
     def exit_now() -> None:
         """Exit immediately, so that the ports are free as soon as the server has exited."""
         control.unlink(missing_ok=True)
         os._exit(0)
 
     links = LinkFaultController()
-    await asyncio.start_unix_server(partial(_handle_control_request, links), control)
+    syncs = InterceptedSyncs(sync_listener, control.parent) if isinstance(sync_listener, int) else sync_listener
+    await asyncio.start_unix_server(partial(_handle_control_request, links, syncs), control)
     asyncio.get_running_loop().add_reader(lifeline, exit_now)
     await asyncio.gather(*(_listen(links, (host, port), (inner_host, port)) for port in ports))
 
 
-def run(control: Path, host: str, inner_host: str, ports: Sequence[int], lifeline: int) -> None:
+def run(
+    control: Path, host: str, inner_host: str, ports: Sequence[int], lifeline: int, sync_listener: SyncListener
+) -> None:
     """Run the relay until the `lifeline` pipe reaches EOF."""
     raise_open_files_limit()
-    asyncio.run(_serve(control, host, inner_host, ports, lifeline))
+    asyncio.run(_serve(control, host, inner_host, ports, lifeline, sync_listener))

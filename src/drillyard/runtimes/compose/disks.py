@@ -32,8 +32,11 @@ class VolumeDiskControl:
         await self._resize_placeholder(member, 0)
         return True
 
+    async def sync_delay_obstacle(self, member: DeployedMember) -> str:
+        return "it runs in a container"
+
     async def delay_syncs(self, member: DeployedMember, delay_ms: float) -> float:
-        raise NotSupported(f"{member.name} cannot {Ability.SYNC_DELAY}", "use emulated members on the local runtime")
+        raise NotSupported(f"{member.name} cannot {Ability.SYNC_DELAY}", "use the local runtime")
 
     async def remove_sync_delay(self, member: DeployedMember) -> bool:
         return True

@@ -188,6 +188,9 @@ class PodControl:
         await self._run_script(pod, member, _RESIZE_SCRIPT, str(placeholder.file_path(Path(manifests.DATA))), str(size))
         return True
 
+    async def sync_delay_obstacle(self, member: DeployedMember) -> str:
+        return "it runs in a container"
+
     async def delay_syncs(self, member: DeployedMember, delay_ms: float) -> NoReturn:
         raise NotSupported(f"{member.name} cannot {Ability.SYNC_DELAY}")
 

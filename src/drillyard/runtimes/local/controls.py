@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
+import json
 from contextlib import closing
 from pathlib import Path
 from typing import Any
 
+from drillyard.clients.calls import TIMED_OUT, CallFailed
 from drillyard.model.member import DeployedMember
+from drillyard.runtimes.local.sockets import relay_socket
 from drillyard.runtimes.local.spawn import SECRET_FILE
 from drillyard.system.waiting import CLOCK
 from drillyard.wire import controls
@@ -41,6 +45,18 @@ async def call_control_endpoint(directory: Path, member: DeployedMember, path: s
     with closing(HttpClient(member.status_address or member.address)) as client:
         answer = await client.send(method, path, settings, timeout_s=REQUEST_TIMEOUT_S, headers=headers)
     return answer.json_or_raise()
+
+
+async def call_relay(directory: Path, member: DeployedMember, request: object) -> Any:
+    """Send a request to a real server's relay, and return the state that it reports. Raises CallFailed."""
+    try:
+        async with asyncio.timeout(REQUEST_TIMEOUT_S):
+            reader, writer = await asyncio.open_unix_connection(relay_socket(directory, member.name))
+            with closing(writer):
+                writer.write(json.dumps(request).encode() + b"\n")
+                return json.loads(await reader.read())
+    except (OSError, ValueError) as error:
+        raise CallFailed(TIMED_OUT, f"the relay for {member.name} is not responding") from error
 
 
 def process_key(member: DeployedMember) -> tuple[int | None, str]:

@@ -8,26 +8,22 @@ renewed.
 from __future__ import annotations
 
 import asyncio
-import json
 from collections.abc import Collection, Mapping
-from contextlib import closing
 from dataclasses import asdict
 from typing import Any
 
-from drillyard.clients import calls
 from drillyard.clients.calls import CallFailed
 from drillyard.model.deployment import Deployment
 from drillyard.model.links import CLIENT_PORT, CLIENTS, Conditions, LinkDirection, LinkStats
 from drillyard.model.member import EMULATED, Ability, DeployedMember
 from drillyard.runtimes.local.controls import (
-    REQUEST_TIMEOUT_S,
     TTL_S,
     UnresponsiveMembers,
     call_control_endpoint,
+    call_relay,
     process_key,
     with_expiry,
 )
-from drillyard.runtimes.local.sockets import relay_socket
 from drillyard.system.waiting import CLOCK
 from drillyard.wire.controls import LINKS
 
@@ -111,12 +107,4 @@ async def _call_link_control(deployment: Deployment, member: DeployedMember, set
     """Send `settings`, if given, and return the member's rules with their measurements. Raises CallFailed."""
     if member.kind == EMULATED:
         return await call_control_endpoint(deployment.directory, member, LINKS, settings)
-    try:
-        async with asyncio.timeout(REQUEST_TIMEOUT_S):
-            path = relay_socket(deployment.directory, member.name)
-            reader, writer = await asyncio.open_unix_connection(path)
-            with closing(writer):
-                writer.write(json.dumps(settings).encode() + b"\n")
-                return json.loads(await reader.read())
-    except (OSError, ValueError) as error:
-        raise CallFailed(calls.TIMED_OUT, f"the relay for {member.name} is not responding") from error
+    return await call_relay(deployment.directory, member, settings)

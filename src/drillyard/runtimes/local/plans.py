@@ -71,7 +71,7 @@ class Executable:
 class Executables:
     pd: Executable = Executable()
     tikv: Executable = Executable()
-    has_relays: bool = False  # run each real server behind a relay, to support network faults
+    has_relays: bool = False  # run each real server behind a relay, for network faults and slow disks
     hides_host: bool = False  # see `UpRequest.hides_host`
 
     def is_relayed(self, role: Role) -> bool:
