@@ -10,8 +10,6 @@ import json
 import re
 from collections.abc import Callable
 
-from drillyard.model.topology import Role
-
 Replacement = str | Callable[[re.Match[str]], str]
 
 _REST = r'((?:[^"\\]|\\.)*)"\]'  # the rest of a quoted message
@@ -148,8 +146,8 @@ _PD_FAILURES: tuple[tuple[str, Replacement], ...] = (
 )
 # These two tables are for the console output of a server that rejects its configuration.
 _PROBLEM = r"invalid configuration: (\S+): (?:line (\d+): )?"
-_CONFIG_ERRORS: dict[Role, tuple[tuple[str, Replacement], ...]] = {
-    Role.TIKV: (
+_CONFIG_ERRORS: dict[str, tuple[tuple[str, Replacement], ...]] = {
+    "tikv": (
         (_PROBLEM + r"unknown key ([^\s,]+)", r"unknown configuration options: \3"),
         (
             _PROBLEM + r"(\S+): (.*) is invalid, ",
@@ -157,7 +155,7 @@ _CONFIG_ERRORS: dict[Role, tuple[tuple[str, Replacement], ...]] = {
         ),
         (r"(?:invalid configuration: )?(.*)", r"failed to validate config: invalid configuration: \1"),
     ),
-    Role.PD: (
+    "pd": (
         (_PROBLEM + r"unknown key ([^\s,]+)", r"Config contains undefined item: \3"),
         # PD 8.1.0 does not name the key. This is the form of later versions of its TOML library.
         (_PROBLEM + r"(\S+): (.*) is invalid, ", r'toml: (last key "\3"): invalid value \4'),
@@ -172,18 +170,18 @@ _GRPC_WRAPPERS = {"receiver_err": "Some(RpcFailure({}))", "sink_error": "Some(Rp
 _PD_FIELD = re.compile(r" \[(region|store)_(id|address)=")
 
 
-def reword_event(role: Role, level: str, event: str) -> str:
+def reword_event(role: str, level: str, event: str) -> str:
     """Reword a line's message and fields. Return "" if a real server would not log the line."""
     event = _ADVICE_FIELD.sub("", event)
-    reworded = _apply_first(_PD_RULES if role is Role.PD else _TIKV_RULES, event)
-    if role is Role.TIKV:
+    reworded = _apply_first(_PD_RULES if role == "pd" else _TIKV_RULES, event)
+    if role == "tikv":
         return _GRPC_ERROR.sub(_format_grpc_error, reworded)
     if level == "FATAL" and reworded == event and (message := _QUOTED_MESSAGE.match(event)):
         return f'["run server failed"] [error="{_apply_first(_PD_FAILURES, _without_advice(message[1]))}"]'
     return _PD_FIELD.sub(r" [\1-\2=", reworded)
 
 
-def reword_config_error(role: Role, line: str) -> str:
+def reword_config_error(role: str, line: str) -> str:
     return _apply_first(_CONFIG_ERRORS[role], _without_advice(line.removeprefix("pd-server: ")))
 
 

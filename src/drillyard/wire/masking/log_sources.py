@@ -5,11 +5,9 @@ from __future__ import annotations
 import re
 import zlib
 
-from drillyard.model.topology import Role
-
 # The start of a message -> its location in TiKV or PD 8.1.0, or in their libraries. The first match wins.
 _BY_START = {
-    Role.TIKV: {
+    "tikv": {
         "connection aborted": "raft_client.rs:585",
         "connection abort": "raft_client.rs:904",
         "connection established": "raft_client.rs:873",
@@ -84,7 +82,7 @@ _BY_START = {
         "rocksdb background error": "lib.rs:477",
         "internal error": "lib.rs:477",
     },
-    Role.PD: {
+    "pd": {
         "Welcome to": "versioninfo.go:98",
         "PD config": "server.go:255",
         "established TCP streaming": "stream.go:277",
@@ -145,7 +143,7 @@ _BY_START = {
 # A pattern for a message without a fixed start -> its location. The first match wins. A line number is made up where
 # there is none here, which is mostly for messages that the real servers do not have.
 _BY_PATTERN = {
-    Role.TIKV: (
+    "tikv": (
         ("no longer belongs to cluster", "lib.rs:477"),
         ("MsgTimeoutNow", "raft.rs"),
         ("raft messages", "raft_client.rs"),
@@ -156,7 +154,7 @@ _BY_PATTERN = {
         ("peer|region|split|Unsafe recovery", "peer.rs"),
         ("", "server.rs"),
     ),
-    Role.PD: (
+    "pd": (
         ("^PD$", "versioninfo.go:99"),
         ("^raft.node: .* elected", "node.go:327"),
         ("^raft.node: .* changed", "node.go:329"),
@@ -184,7 +182,7 @@ _BY_PATTERN = {
 _NUMBERS = re.compile(r"\b[0-9a-f]{8,}\b|\d+")
 
 
-def source_location(role: Role, message: str) -> str:
+def source_location(role: str, message: str) -> str:
     """Return the location for a message. A line number that is made up is always the same."""
     for start, location in _BY_START[role].items():
         if message.startswith(start):
