@@ -23,6 +23,7 @@ from google.protobuf import descriptor_pb2
 HERE = Path(__file__).parent
 PROTO = HERE / "proto"
 LAZY_MODULES = {
+    "diagnosticspb",
     "etcdserverpb",
     "pdpb_late",
     "keyspacepb",

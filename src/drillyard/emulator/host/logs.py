@@ -28,7 +28,8 @@ _JSON = json.JSONEncoder(ensure_ascii=False)
 class Logger:
     """Writes log lines at or above a given level to a file descriptor."""
 
-    def __init__(self, descriptor: int, level: str = "info", *, owns: bool = False) -> None:
+    def __init__(self, descriptor: int, level: str = "info", *, owns: bool = False, path: Path | None = None) -> None:
+        self.path = path
         self._descriptor = descriptor
         self._threshold = LEVELS[level]
         self._owns = owns
@@ -106,7 +107,9 @@ def open_log(path: str | Path | None, level: str = "info") -> Logger:
     if path is None:
         return Logger(2, level)
     Path(path).parent.mkdir(parents=True, exist_ok=True)
-    return Logger(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o644), level, owns=True)
+    return Logger(
+        os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o644), level, owns=True, path=Path(path)
+    )
 
 
 def quote_if_needed(text: str) -> str:

@@ -439,6 +439,10 @@ class Storage:
     def _snapshot_bytes(self) -> int:
         return _directory_size(self._directory.path / _SNAPSHOTS)
 
+    def disk_space(self) -> tuple[int, int]:
+        """Return the size of the data's file system and its free space, in bytes."""
+        return self._disk_bytes(), self._free_bytes()
+
     def _disk_bytes(self) -> int:
         if self._has_standard_disk:
             return standard_host.DISK_BYTES

@@ -22,6 +22,7 @@ from msgspec import Struct
 from drillyard.emulator.host import flags
 from drillyard.emulator.host.clock_offset import ClockOffset
 from drillyard.emulator.host.config_files import LoadedConfig, load_config
+from drillyard.emulator.host.diagnostics import lazy_diagnostics
 from drillyard.emulator.host.flags import BadFlag, ConfigKey, Flag
 from drillyard.emulator.host.http import ANY_HOST
 from drillyard.emulator.host.logs import Logger, open_log
@@ -359,7 +360,7 @@ class PdServer(Struct, frozen=True):
         peer_host, peer_port = split_url(options.peer_urls)
         is_everywhere = client_host in ("0.0.0.0", "::")  # noqa: S104
         hosts = (split_url(options.advertise_client_urls)[0], *([ANY_HOST] if is_everywhere else []))
-        late = lazy_services(member, proposals, calls)
+        late = {**lazy_services(member, proposals, calls), **lazy_diagnostics("pd", log, storage)}
         etcd = cache(late["etcdserverpb.KV"])
         clients = await shell.listen(client_host, client_port, client_handlers, http.build_router(hosts, etcd), late)
         peers, raft = None, transport.receiver_factory(consensus.deliver)

@@ -22,6 +22,7 @@ from collections.abc import Coroutine, Sequence
 from typing import Any
 
 from drillyard.emulator.host import flags, standard_host
+from drillyard.emulator.host.diagnostics import lazy_diagnostics
 from drillyard.emulator.host.disk_space_limit import DiskSpaceLimiter
 from drillyard.emulator.host.logs import Logger, open_log
 from drillyard.emulator.host.member import FatalServerError, ServerProcess, enable_tls, exit_process, run
@@ -242,7 +243,7 @@ class TikvServer:
         peers = {**transport.handlers(engine.receive_snapshot), **deadlocks.handlers()}
         reads = {**followers.handlers(), **stale.handlers(), **resolved.handlers()}
         status = StatusServer(engine, self._member, online, flow, pools)
-        await self._listen(stack, engine, status, {**service.handlers(), **peers, **reads}, transport)
+        await self._listen(stack, engine, status, {**service.handlers(), **peers, **reads}, transport, storage)
         self._log.info("start raft store thread", store_id=identity.store_id)
         start_background_task(engine.tick_forever(), "ticks")
         await self._put_store(pd, identity.store_id)
@@ -460,12 +461,16 @@ class TikvServer:
         status: StatusServer,
         handlers: Handlers,
         peers: Transport,
+        storage: Storage,
     ) -> None:
         member, configuration = self._member, self._configuration
         forwarding = RequestForwarder()
         stack.callback(forwarding.close)
         raft = peers.receiver_factory(engine.deliver)
-        listener = await member.listen(*configuration.address, handlers, reroute=forwarding.handler, raft=raft)
+        late = lazy_diagnostics("tikv", self._log, storage)
+        listener = await member.listen(
+            *configuration.address, handlers, late=late, reroute=forwarding.handler, raft=raft
+        )
         stack.push_async_callback(listener.close)
         self._log.info("listening on addr", addr=format_address(configuration.address))
         if configuration.status is not None:
