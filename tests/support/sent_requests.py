@@ -35,6 +35,7 @@ PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 READS = {
     *(f"/pdpb.PD/{name}" for name in ("GetMembers", "Tso", "GetRegion", "ScanRegions", "GetStore", "GetAllStores")),
     *(f"/tikvpb.Tikv/{name}" for name in ("RawGet", "RawScan", "KvScanLock", "BatchCommands")),
+    *(f"/diagnosticspb.Diagnostics/{name}" for name in ("search_log", "server_info")),
     *("batch empty", "batch scan_lock", "POST /v3/maintenance/status", "POST /v3/kv/range"),
 }
 

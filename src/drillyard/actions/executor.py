@@ -193,7 +193,7 @@ class ActionExecutor:
                 parameter.check_member(member, deployment)
                 if (action.is_on_host or action.states) and self.cluster.has_operator_view:
                     await time_out_if_host_down(self.cluster, member)
-                if action.is_on_host:
+                if action.is_on_host and not (action.works_attached and deployment.is_attached):
                     require_host_reachable(self.cluster, member)
                 if action.states and (state := member_state_name(deployment.member(member))) not in action.states:
                     raise WrongState(f"{member} {'has' if state == 'exited' else 'is'} {state}")

@@ -128,7 +128,7 @@ async def config(cluster: ClusterAccess) -> Any:
     return shown | {"temporary": temporary} if temporary else shown
 
 
-@action(changes=False, is_on_host=True)
+@action(changes=False, is_on_host=True, works_attached=True)
 async def logs(
     cluster: ClusterAccess, member: MemberName, lines: Annotated[int, "number of lines to show", MinValue(1)] = 50
 ) -> list[str]:

@@ -79,6 +79,7 @@ class Action:
     undo: Undo | None = None
     command: TopLevelCommand | None = None
     is_on_host: bool = False  # the target member's host must be reachable
+    works_attached: bool = False  # despite `is_on_host`, because an attached member serves the same over the network
     operates: bool = False  # the action starts or stops members
     effects: tuple[Declaration, ...] = ()  # what the action changes; required unless it is read-only
     takes_down: TakesDown | None = None  # which members it takes down, for calls whose cost was not predicted
@@ -140,6 +141,7 @@ def action(
     undo: Undo | None = None,
     command: TopLevelCommand | None = None,
     is_on_host: bool = False,
+    works_attached: bool = False,
     operates: bool = False,
     effects: Sequence[Declaration] = (),
     takes_down: TakesDown | None = None,
@@ -155,6 +157,7 @@ def action(
         undo,
         command,
         is_on_host,
+        works_attached,
         operates or command is not None,
         tuple(effects),
         takes_down,

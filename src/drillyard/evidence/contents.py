@@ -30,6 +30,7 @@ class BundleSubject:
     timeline: tuple[TimelineEntry, ...] = ()
     trouble: Problem | None = None
     findings: tuple[ClusterFinding, ...] | None = None  # None if they were not collected
+    searches_logs: bool = False  # make attached members scan their logs; only for a bundle that was asked for
 
     @property
     def problem(self) -> Problem | None:

@@ -78,6 +78,11 @@ async def save(runtime: Runtime, subject: BundleSubject, now: float) -> Path:
             causes = await _diagnose_exits(runtime, subject.deployment)
             async with runtime.open_route(subject.deployment) as reach:
                 pd = await _query_pd_members(subject.deployment, reach)
+                if subject.searches_logs and subject.deployment.is_attached:
+                    from drillyard.evidence.served_files import read_served_files
+
+                    served = await read_served_files(subject, reach.resolve_address, now)
+                    texts = {**texts, **await asyncio.to_thread(bundle.write_all, served)}
         except RuntimeRefusal as refused:
             bundle.write("runtime-refused.txt", f"{refused}\n")
         exhibits = BundleContents(subject, now, texts, pd, causes)

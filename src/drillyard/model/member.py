@@ -140,11 +140,12 @@ class DeployedMember:
     is_waiting: bool = False  # the start is deferred until PD serves timestamps
     is_exit_ignored: bool = False  # the latest exit was caused by a known startup race and is not a failure
     abilities: frozenset[Ability] = frozenset()
-    is_attached: bool = False  # managed externally; logs are available only if it has a container
+    is_attached: bool = False  # managed externally
     pending: str = ""  # why the runtime is still starting the member; `running` is already True at this stage
     is_in_crash_loop: bool = False  # the member is down, and the runtime is backing off before restarting it
     unreachable: tuple[str, ...] = ()  # addresses that this machine cannot reach, although PD reports the member alive
     recovered_at: float = 0.0  # when an attached member was last seen to come back, or 0 if it never was
+    deploy_path: str = ""  # the directory of an attached member's program, if PD reports it
 
     @property
     def address(self) -> str:
@@ -154,6 +155,11 @@ class DeployedMember:
     @property
     def status_address(self) -> str:
         return self.addresses.get("status", "")
+
+    @property
+    def serves_its_log(self) -> bool:
+        """True if the only way to read the member's log is to ask the member."""
+        return self.is_attached and self.container is None
 
     @property
     def is_held_back(self) -> bool:

@@ -147,7 +147,8 @@ async def adopt(
 async def save_evidence(cluster: ClusterAccess, reason: str) -> Path:
     """Save an evidence bundle with the cluster's current state and logs, without running the health checks."""
     deployment = await cluster.refresh()
-    return await evidence.save(cluster.runtime, evidence.BundleSubject(reason, deployment), cluster.clock.now())
+    subject = evidence.BundleSubject(reason, deployment, searches_logs=True)
+    return await evidence.save(cluster.runtime, subject, cluster.clock.now())
 
 
 async def _save_crash_evidence(cluster: ClusterAccess) -> str:

@@ -22,7 +22,6 @@ from drillyard.health.survivability import Survivability, compute_survivability
 from drillyard.model.deployment import ContainerNetwork, Deployment, TidbPresence, TiFlashStore
 from drillyard.model.member import DeployedMember
 from drillyard.monitoring.scraping import ScrapeTls, Targets, server_name
-from drillyard.operations.host_status import require_host_reachable
 from drillyard.operations.operator_view.logs import SPARE_LINES, mask_log
 from drillyard.runtimes.trial_lock import is_in_trial
 
@@ -149,12 +148,16 @@ async def logs(
     are returned one after the other, with the more recently written one last.
     """
     deployment = await cluster.refresh()
+    members = _select_members(deployment, member)
+    if all(one.serves_its_log for one in members):
+        from drillyard.operations.served_logs import read_logs  # lazy, to avoid loading the RPC library
+
+        served = zip(members, await read_logs(cluster, members, min(lines, MAX_LOG_LINES), since), strict=True)
+        return tuple(LogLine(one.name, without_escape_codes(text)) for one, log in served for text in log)
     found: list[LogLine] = []
     is_masked = cluster.has_operator_view
     count = MAX_LOG_LINES if since is not None else lines + SPARE_LINES if is_masked else lines
-    for one in _select_members(deployment, member):
-        if one.is_attached and one.container is None:
-            require_host_reachable(cluster, one.name)
+    for one in members:
         for tail in await cluster.runtime.log_tails(cluster.name, one.name, count):
             shown = mask_log(tail.lines, one, deployment.directory) if is_masked else tail.lines
             recent = shown if since is None else _lines_since(shown, since)
@@ -174,7 +177,15 @@ def _lines_since(lines: tuple[str, ...], at: float) -> tuple[str, ...]:
 async def follow(cluster: ClusterAccess, member: str | None) -> AsyncIterator[LogLine]:
     """Yield new log lines as they are written, like `tail -f`."""
     directory = cluster.runtime.home.directory(cluster.name)
-    async with contextlib.aclosing(cluster.runtime.follow_logs(cluster.name, member)) as lines:  # type: ignore[type-var]
+    members = _select_members(await cluster.refresh(), member)
+    source: AsyncIterator[tuple[str, str]]
+    if all(one.serves_its_log for one in members):
+        from drillyard.operations.served_logs import follow_logs
+
+        source = follow_logs(cluster, members)
+    else:
+        source = cluster.runtime.follow_logs(cluster.name, member)
+    async with contextlib.aclosing(source) as lines:  # type: ignore[type-var]
         async for one, text in lines:
             shown: tuple[str, ...] = (text,)
             if is_in_trial(directory):

@@ -96,7 +96,9 @@ async def diagnose(cluster: ClusterAccess) -> Diagnosis:
     except DrillyardError:
         if report.is_ready:  # otherwise the failed check is the result, and its evidence must still be saved
             raise
-    subject = evidence.BundleSubject("diagnosis", status.deployment, status, report, report.timeline, findings=findings)
+    subject = evidence.BundleSubject(
+        "diagnosis", status.deployment, status, report, report.timeline, findings=findings, searches_logs=True
+    )
     saved = await _save_evidence(cluster, subject)
     if report.trouble is not None:
         report = replace(report, trouble=report.trouble.with_evidence(saved))

@@ -176,7 +176,7 @@ def test_nothing_is_written_or_changed_without_permission(prod):
             ran
         )
         assert "prod is healthy" not in ran.out
-    assert [prod(*words).code for words in (("status",), ("scan",), ("connect",))] == [0, 0, 0]
+    assert [prod(*words).code for words in (("status",), ("scan",), ("connect",), ("logs",))] == [0, 0, 0, 0]
     assert prod("render", "prometheus").out.count("targets:") == len(prod.members)
     with prod.serving("watch") as lines:
         assert next(line for line in lines if "not healthy" not in line).endswith("serves reads, writes not tested\n")
@@ -186,7 +186,7 @@ def test_nothing_is_written_or_changed_without_permission(prod):
 
     store = prod.name_of("tikv1")
     answers = asyncio.run(call_every_tool(prod, store))
-    assert not any(answers[name][0] for name in ("members", "stores", "regions", "metrics", "locks")), answers
+    assert not any(answers[name][0] for name in ("members", "stores", "regions", "metrics", "locks", "logs")), answers
     changing = {name: answer for name, answer in answers.items() if actions()[name].changes}
     assert {name: text for name, (is_error, text) in changing.items() if "--allow-actions" not in text} == {}
 
@@ -202,7 +202,6 @@ def test_nothing_is_written_or_changed_without_permission(prod):
         (("replace", store), "attached"),
         (("scale", "--tikv", "4"), "attached"),
         (("up", "--tikv", "4"), "attached"),
-        (("logs",), "attached"),
         (("fault", "add", "evict-leaders", store), "another program"),
     ):
         ran = prod(*words)

@@ -22,6 +22,7 @@ from drillyard.health.causes.state_rules import (
 )
 from drillyard.health.facts import DiagnosisInput
 from drillyard.health.log_lines import search_log
+from drillyard.health.log_location import locate_log
 
 
 def find_root_cause(facts: DiagnosisInput) -> Cause | None:
@@ -86,6 +87,8 @@ def _build_cause(rule: StateRule, found: RuleMatch, facts: DiagnosisInput) -> Ca
     first = found.members[0] if found.members else ""
     if facts.is_attached:
         words |= attached_placeholders(first, join_names(found.members[: found.missing or MAX_LISTED_MEMBERS]))
+        if (member := next((end.member for end in facts.ends if end.name == first), None)) and member.serves_its_log:
+            words |= {"logs": f"{first}'s log {locate_log(member)}"}
     else:
         words |= command_placeholders(first, facts.option) | {"revive": _format_recovery_commands(facts, found)}
     text, data, fix = (part.format(**words) for part in (rule.text, rule.data, rule.fix))

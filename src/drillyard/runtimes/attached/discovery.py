@@ -32,6 +32,7 @@ class MemberListing:
     stores: Mapping[str, ObservedStore] = field(default_factory=dict)  # keyed by member name
     started_at: Mapping[str, float] = field(default_factory=dict)
     tiflash: tuple[TiFlashStore, ...] = ()
+    deploy_paths: Mapping[str, str] = field(default_factory=dict)
 
 
 def parse_cluster_id(members: Any) -> int:
@@ -42,7 +43,7 @@ def parse_cluster_id(members: Any) -> int:
 def parse_listing(members: Any, stores: Any) -> MemberListing:
     """Parse PD's /members and /stores responses, skipping replaced stores and PDs that have never started."""
     pds = [
-        _parse_pd(one)
+        (_parse_pd(one), one)
         for one in response_parsing.as_list(response_parsing.required_field(members, "members"))
         if response_parsing.optional_field(one, "client_urls")
     ]
@@ -53,13 +54,18 @@ def parse_listing(members: Any, stores: Any) -> MemberListing:
     newest = {store.address: store for store in sorted(entries, key=lambda one: one.store_id) if not store.is_tombstone}
     current = sorted(newest.values(), key=lambda one: one.store_id)
     metas = {store: entries[store]["store"] for store in current if not store.is_tiflash}
+    described = {pd.name: entry for pd, entry in pds} | {store.name: meta for store, meta in metas.items()}
     return MemberListing(
-        (*sorted(pds, key=lambda one: one.name), *(_parse_store(store, meta) for store, meta in metas.items())),
+        (
+            *sorted((pd for pd, _ in pds), key=lambda one: one.name),
+            *(_parse_store(store, meta) for store, meta in metas.items()),
+        ),
         {store.name: store for store in metas},
         {store.name: response_parsing.as_int(meta.get("start_timestamp", 0)) for store, meta in metas.items()},
         tuple(
             TiFlashStore(store.name, store.address, store.state, store.version) for store in current if store.is_tiflash
         ),
+        {name: str(entry.get("deploy_path", "")) for name, entry in described.items()},
     )
 
 
@@ -120,6 +126,7 @@ def build_member(
     now: float,
     unreachable: tuple[str, ...],
     before: DeployedMember | None,
+    deploy_path: str = "",
 ) -> DeployedMember:
     """Return a member's state. `why` says why it is down, if it is, and `before` is its state at the previous check."""
     down_since, recovered_at = (before.ended_at, before.recovered_at) if before else (0.0, 0.0)
@@ -136,4 +143,5 @@ def build_member(
         is_attached=True,
         unreachable=unreachable,
         recovered_at=recovered_at,
+        deploy_path=deploy_path or (before.deploy_path if before else ""),
     )

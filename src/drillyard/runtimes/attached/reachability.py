@@ -63,9 +63,8 @@ async def check_members(
         name, failure = member.name, failures.get(member.addresses["client"])
         unreachable = failing[name] if name in reach.unreachable else ()
         why = "" if unreachable else down_reason(failure, listed.stores.get(name), health.get(name))
-        members.append(
-            build_member(member, listed.started_at.get(name), why, environment.now(), unreachable, previous.get(name))
-        )
+        started_at, path = listed.started_at.get(name), listed.deploy_paths.get(name, "")
+        members.append(build_member(member, started_at, why, environment.now(), unreachable, previous.get(name), path))
     return tuple(members), reach
 
 

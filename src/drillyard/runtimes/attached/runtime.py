@@ -269,6 +269,7 @@ class AttachedRuntime:
             yield event
 
     async def log_tails(self, name: str, member: str, lines: int, ended_at: float | None = None) -> tuple[LogTail, ...]:
+        """Return no lines. They cost the server a scan, so they are read only on request (`served_logs.py`)."""
         return (LogTail("on its host", ()),)
 
     async def diagnostics(self, name: str) -> Mapping[str, bytes]:

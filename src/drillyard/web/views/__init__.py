@@ -39,6 +39,7 @@ class ViewReader:
         self._executor = executor
         self._cluster = cluster
         self._pd = PdTables(cluster, is_large)
+        self._logs = logs.LogReader(cluster)
         self._scrape_lock = asyncio.Lock()  # a view asks for many charts of the same members at once
 
     async def read(self, name: str, arguments: Mapping[str, Any]) -> dict[str, Any]:
@@ -68,7 +69,7 @@ class ViewReader:
             case "pd" if query.path in _PD_PATHS:
                 return await self._pd.get(query.path)
             case "logs":
-                return await logs.search_logs(cluster, members, query.text, query.label)
+                return await logs.search_logs(self._logs, members, query.text, query.label)
             case "settings":
                 return await settings.compare_settings(cluster, query.text, self._pd)
             case "metric-names":
