@@ -45,6 +45,25 @@ so `watch` allows it 30 s, but a single `verify` reports it. `watch` makes no al
 second time within ten minutes. A PD member that stays up but fails requests on and off is reported after at most two
 minutes per PD member.
 
+## Recent restarts
+
+`recent-restart` is a warning about a member that is running again, so that a crash loop is visible between crashes.
+
+| How the previous run ended | Reported |
+| --- | --- |
+| A panic, a fatal error, or no shutdown line, which suggests a kill or a lack of memory | For 30 minutes |
+| A clean shutdown | From 2 to 10 minutes after the start, unless it is part of a rolling restart |
+| Unknown, because the log cannot be searched | For 10 minutes, unless it is part of a rolling restart |
+| In any way, with three starts in 30 minutes | While that holds |
+
+A restart counts as rolling if another member is restarting, or started within 10 minutes of it. A start of the whole
+cluster is not reported, and neither is a new member whose log can be searched.
+
+On an attached cluster, the reason comes from the [logs](../guides/attach.md#logs) of the eight members that started
+last. After a suspected kill, the finding also gives the member's memory and the share that its block cache may take. In
+containers, the reason comes from the recorded exit, and only automatic restarts are reported. Local members never
+restart by themselves, so they never have this finding.
+
 ## Removing a store
 
 While PD moves the replicas off a store that is being removed, the health checks pass and `store-offline` is a warning.

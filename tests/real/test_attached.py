@@ -10,6 +10,10 @@ from real_pd import RealPd, executable
 
 from bench.synthetic_cluster import SyntheticLayout, synthetic_cluster
 from drillyard.api import Yard
+from drillyard.clients.calls import dial_directly
+from drillyard.clients.diagnostics import DiagnosticsClient
+from drillyard.health.log_lines import parse_log_time
+from drillyard.operations.survey.restart_history import search_previous_run
 from drillyard.wire import http1
 from tests.support.sent_requests import Recorder, changes_in
 from tests.support.shell import Shell
@@ -40,6 +44,20 @@ def test_a_dead_store_is_diagnosed_without_writes(drillyard, tmp_path):
     requests = recorder.take({int(one.split(":")[1]) for row in members for one in row["addresses"].values()})
     assert requests
     assert changes_in(requests) == []
+
+
+def test_a_real_pd_serves_its_log_and_host_facts(tmp_path):
+    with RealPd("81", tmp_path) as pd:
+        client = DiagnosticsClient(f"127.0.0.1:{pd.client_ports[0]}", dial_directly)
+        served = asyncio.run(client.tail(100_000, time.time())).lines
+        written = (tmp_path / "pd0.log").read_text().splitlines()
+        assert len(served) > 20
+        for one, other in zip(served, written, strict=False):  # the served time is in UTC
+            assert (parse_log_time(one, 0), one[32:]) == (parse_log_time(other, 1), other[32:].rstrip())
+        machine = asyncio.run(client.machine())
+        assert machine.cpus >= 1
+        assert machine.memory_bytes > 1 << 28
+        assert asyncio.run(search_previous_run(client, time.time())) is None
 
 
 @pytest.mark.provokes("tiflash-down")

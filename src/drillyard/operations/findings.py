@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import replace
+from typing import TYPE_CHECKING
 
 from drillyard.access import ClusterAccess
 from drillyard.health.causes.exit_diagnosis import find_rejected_store_id
@@ -25,31 +26,40 @@ from drillyard.runtimes.data_dirs import list_data_dirs
 from drillyard.runtimes.rolling_restart_lock import has_rolling_restart_run_since
 from drillyard.runtimes.trial_lock import is_in_trial
 
+if TYPE_CHECKING:
+    from drillyard.operations.survey.restart_history import RestartHistory
+
 # With these causes, whatever responds at the members' addresses may not be this cluster.
 NOT_SURVEYED = ("foreign-cluster", "addresses-unreachable")
 
 
-async def collect_findings(cluster: ClusterAccess, problem: Problem | None) -> tuple[ClusterFinding, ...]:
+async def collect_findings(
+    cluster: ClusterAccess, problem: Problem | None, history: RestartHistory | None = None
+) -> tuple[ClusterFinding, ...]:
     """Return the findings, most important first. `problem` is the result of the latest health checks.
 
     The result is empty during a trial.
     """
-    return (await apply_rules(cluster, problem))[0]
+    return (await apply_rules(cluster, problem, history))[0]
 
 
 async def apply_rules(
-    cluster: ClusterAccess, problem: Problem | None
+    cluster: ClusterAccess, problem: Problem | None, history: RestartHistory | None = None
 ) -> tuple[tuple[ClusterFinding, ...], tuple[UncheckedRule, ...]]:
     """Return the findings as `collect_findings` does, and the rules that could not be checked."""
     if is_in_trial((await cluster.refresh()).directory):
         return (), ()
-    survey = await survey_cluster(cluster, problem)
+    survey = await survey_cluster(cluster, problem, history)
     return find_all(survey), tuple(find_unchecked(survey))
 
 
-async def survey_cluster(cluster: ClusterAccess, problem: Problem | None) -> Survey:
+async def survey_cluster(
+    cluster: ClusterAccess, problem: Problem | None, history: RestartHistory | None = None
+) -> Survey:
     from drillyard.operations.survey.collect import take_survey  # lazy, to avoid loading the RPC library
     from drillyard.operations.survey.direct import DirectSource
+    from drillyard.operations.survey.machines import add_machine_facts
+    from drillyard.operations.survey.restart_history import RestartHistory
 
     deployment = cluster.deployment
     causes = (problem.cause, *problem.other_causes) if problem and problem.cause else ()
@@ -69,6 +79,7 @@ async def survey_cluster(cluster: ClusterAccess, problem: Problem | None) -> Sur
             url=f"{'https' if tls_paths else 'http'}://{http_address}",
             is_active=member.running and not member.paused,
             tls_paths=tls_paths,
+            started_at=member.began_at,
             host=await _inspect_host(cluster, member) if problem and not member.is_attached else SurveyedHost(),
         )
 
@@ -86,6 +97,8 @@ async def survey_cluster(cluster: ClusterAccess, problem: Problem | None) -> Sur
         return known
     await cluster.connect()
     survey = await take_survey(DirectSource(cluster, essential_timeout_s(known)), known)
+    survey = await (history or RestartHistory()).add_to(replace(survey, at=cluster.clock.now()), cluster)
+    survey = await add_machine_facts(survey, cluster.resolve_address)
     is_rolling = has_rolling_restart_run_since(deployment.directory, began)
     evidence = _gather_restart_evidence(survey, deployment, cluster.clock.now(), is_rolling=is_rolling)
     states = find_states_during_survey(evidence, problem.restart_states if problem else None)

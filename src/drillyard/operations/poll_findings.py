@@ -21,6 +21,7 @@ from drillyard.health.restarts import PdTransitionAllowance
 from drillyard.model.topology import Role
 from drillyard.operations.explain_failure import explain
 from drillyard.operations.findings import collect_findings
+from drillyard.operations.survey.restart_history import RestartHistory
 from drillyard.runtimes.trial_lock import is_in_trial
 from drillyard.watch.finding_tracker import FindingsUpdate, track_findings
 from drillyard.watch.watcher import Health, Watcher
@@ -70,6 +71,7 @@ class FindingsPoller:
         self._schedule = SurveySchedule()
         self._latest = FindingsUpdate()
         self._pd_transitions = PdTransitionAllowance()
+        self._restarts = RestartHistory()
 
     async def changes(self, watcher: Watcher) -> AsyncGenerator[IncidentEvent | Health | FindingsUpdate]:
         """Yield the watcher's changes, and an update after each survey. Close the generator to stop surveying."""
@@ -114,7 +116,7 @@ class FindingsPoller:
             status.observation, status.readiness, now, self._schedule.unchanged_for_s(now)
         )
         problem = await explain_current_state(self._cluster, status, is_pd_in_transition=is_pd_in_transition)
-        findings = await collect_findings(self._cluster, problem)
+        findings = await collect_findings(self._cluster, problem, self._restarts)
         has_pd_leader = bool(agreed_pd_leader(status.observation))
         return track_findings(
             self._latest, self._cluster.clock.now(), findings, problem, has_pd_leader=has_pd_leader, confirmed=confirmed

@@ -347,6 +347,7 @@ ATTACHED = [
         Case("store-down", ["kill tikv1"], advice=[START], says="log on its host"),
         Case("store-down", ["pause tikv1", 30], advice=["resume tikv1"], says="suspended", when="frozen"),
         Case("store-disconnected", CUT_FROM_PD, advice=[HEAL], says="connection to the PD leader"),
+        Case("recent-restart", [400, "kill tikv1", START], advice=[1800], says="dmesg"),
         Case(
             "region-quorum-lost",
             [*each("pause {}", STORES[:2]), 30],

@@ -20,6 +20,7 @@ from drillyard.health.findings.survey import (
     SurveyedMember,
     SurveyedTransaction,
 )
+from drillyard.health.previous_runs import PreviousRun, RunEnding
 from drillyard.health.restarts import RestartState
 from drillyard.model.topology import Role
 from tests.support.surveys import (
@@ -45,6 +46,12 @@ from tests.support.surveys import (
     window,
 )
 
+
+def restarted(ending):
+    run = PreviousRun(ending, last_seen_at=9980)
+    return survey(member={"started_at": 9990, "previous_run": run}, pd_page=f"{metrics.START_TIME} 1", at=10_000)
+
+
 CASES = {  # rule -> (a survey that triggers it, a similar one that does not)
     "host_down": (host(is_down=True), host()),
     "wrong_data_dir": pair(lambda n: host(rejected_store_id=n, other_data_dirs=("old",)), 99, None),
@@ -53,6 +60,7 @@ CASES = {  # rule -> (a survey that triggers it, a similar one that does not)
         lambda n: survey(check_causes=tuple(failed("cluster-id-mismatch", f"tikv{i}") for i in range(n))), 3, 0
     ),
     "retired_store": pair(lambda state: survey({"state": state}, member={"is_active": False}), "Tombstone", "Offline"),
+    "recent_restart": pair(restarted, RunEnding.PANIC, RunEnding.CLEAN),
     "loading_store": (host(is_loading=True), host()),
     "etcd_quota": pair(lambda size: survey(pd_page=f"{metrics.ETCD_QUOTA} 100\n{metrics.ETCD_SIZE} {size}"), 81, 79),
     "safe_point_held": pair(lambda store: survey(store, safe_point_ages_s={"feed": 7200}, gc_age_s=7200), FILLING, {}),

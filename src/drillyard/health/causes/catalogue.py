@@ -47,6 +47,7 @@ FINDINGS_ONLY = {  # causes that no drill has, so operators cannot choose them
     "critical-error": "A store has recorded an error that TiKV considers critical.",
     "diagnosis-incomplete": "Drillyard could not read all the facts that its rules need.",
     "near-limit": "A member is close to its memory or open file limit.",
+    "recent-restart": "A member is running, but has recently crashed or been restarted.",
     "region-oversized": "A region has grown far beyond the size at which it should split.",
     "resolved-ts-stuck": "A region's resolved timestamp does not advance, usually because of an old lock.",
     "safe-point-ahead": "The GC safe point is in the future, so no old version is protected from GC.",

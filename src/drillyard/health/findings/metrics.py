@@ -40,6 +40,7 @@ OPEN_FILES, MAX_OPEN_FILES = "process_open_fds", "process_max_fds"
 WAL_FSYNC = "etcd_disk_wal_fsync_duration_seconds"
 ETCD_SIZE, ETCD_QUOTA = "etcd_mvcc_db_total_size_in_bytes", "etcd_server_quota_backend_bytes"
 IS_ETCD_LEADER = "etcd_server_is_leader"
+START_TIME = "process_start_time_seconds"
 
 WRITE, PREWRITE, CONFLICTED = 'type="write"', 'type="prewrite"', 'stage="prepare_write_err"'
 TOO_LARGE = 'status="err_raft_entry_too_large"'
@@ -57,6 +58,7 @@ _SERIES_BY_FAMILY = {  # family -> a label that its relevant series have
     POOL_WAIT: 'name="unified-read',  # background pools may wait without harm
     REGION_STATUS: "oversized",
     LOCK_QUEUE: "",
+    START_TIME: "",
     ESTIMATED_KEYS: 'cf="write"',  # only transactions use this column family
     STORAGE_LATENCY: WRITE,
     STORAGE_RESULTS: TOO_LARGE,

@@ -12,7 +12,9 @@ from typing import Any
 
 from drillyard.health.causes.cause import Cause
 from drillyard.health.findings.metrics import IS_ETCD_LEADER, NO_METRICS, MetricWindow
+from drillyard.health.previous_runs import PreviousRun
 from drillyard.health.restarts import RestartState
+from drillyard.model.machine import UNKNOWN_MACHINE, MachineFacts
 from drillyard.model.topology import Role
 
 
@@ -68,6 +70,9 @@ class SurveyedMember:
     clock_offset_s: float | None = None  # from this machine's clock
     # To other members, and to this machine under the name "clients". None means that there was no response.
     round_trips_s: Mapping[str, float | None] = field(default_factory=dict)
+    started_at: float = 0.0
+    previous_run: PreviousRun | None = None  # looked up only after a recent start
+    machine: MachineFacts = UNKNOWN_MACHINE  # read only where a rule needs it; see `needs_machine_facts`
 
     @property
     def is_up(self) -> bool:
@@ -150,6 +155,7 @@ class Survey:
     is_attached: bool = False
     is_tidb: bool = False
     option: str = ""  # selects this cluster in a command, such as " --name prod"
+    at: float = 0.0  # when the survey was taken
 
     @property
     def stores(self) -> list[SurveyedMember]:
