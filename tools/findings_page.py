@@ -107,7 +107,8 @@ LIMITS = f"""
 - Of several failed health checks, only the first is diagnosed. The rules above apply regardless.
 - Thread pools are measured only on stores that are read twice. Real stores update RocksDB's stall time every 10 s, so
   most readings miss it; flow control, which replaces those stalls by default, is always visible.
-- There are no rules for a host's own metrics. Real stores do not report their open files.
+- `memory-overcommitted` recognises a shared host by the stores' addresses, and checks at most 16 hosts.
+- There are no rules for a host's CPU, disk or network metrics. Real stores do not report their open files.
 - The thresholds are tested on emulated stores. `critical-error`, `resolved-ts-stuck`, `clock-drift`, and the signs from
   flow control, reads, latches, the coprocessor and thread pools are tested only on constructed input.
 """

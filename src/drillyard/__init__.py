@@ -118,7 +118,7 @@ _EXPORTS = {  # module -> the public names that it defines
     "watch.finding_tracker": ("FindingsUpdate", "FindingEvent", "TrackedFinding"),
     "watch.watcher": ("Health",),
 }
-__version__ = "0.15.0"
+__version__ = "0.16.0"
 
 
 def __getattr__(name: str) -> Any:

@@ -104,10 +104,18 @@ class DiagnosticsClient:
         return found
 
     async def machine(self) -> MachineFacts:
-        request = pb.ServerInfoRequest(tp=pb.HardwareInfo)  # the other types make the server sample for a second
+        return parse_machine(await self._server_info(pb.HardwareInfo))
+
+    async def host_memory_bytes(self) -> int:
+        """Return the memory of the whole host, whatever limit the member has, or 0. The server samples for a second."""
+        items = (await self._server_info(pb.LoadInfo)).items
+        pairs = (pair for item in items if (item.tp, item.name) == ("memory", "virtual") for pair in item.pairs)
+        return next((int(_parse_number(pair.value)) for pair in pairs if pair.key == "total"), 0)
+
+    async def _server_info(self, kind: pb.ServerInfoType) -> pb.ServerInfoResponse:
         with closing(create_channel(self._address, self._dial)) as channel:
-            call = channel.unary(DIAGNOSTICS.server_info, request)
-            return parse_machine(await await_rpc(call, self._address, INFO_TIMEOUT_S))
+            call = channel.unary(DIAGNOSTICS.server_info, pb.ServerInfoRequest(tp=kind))
+            return await await_rpc(call, self._address, INFO_TIMEOUT_S)
 
 
 def to_ms(at: float) -> int:

@@ -116,6 +116,13 @@ EXITS = [
     defect("cpu-starved", do.install(STARVED), "restart tikv1", wait_s=8),
     defect("data-in-use", do.install(do.SECOND_SERVER)),
     defect("near-limit", do.install(do.LEAKED_FILES), "restart tikv1"),
+    Case(
+        "memory-overcommitted",
+        each("act set-store-config member={} setting=storage.block-cache.capacity value=1TiB --yes"),
+        advice=each("act set-store-config member={} setting=storage.block-cache.capacity value=4MiB --yes"),
+        runtime="local",
+        pd=1,
+    ),
     defect("timestamp-race", do.install("sys.exit('failed to get timestamp from PD')")),
     Case("other-release", [STOP, do.outdate_keeper, TRY_START], ["down", "up"], runtime="local", pd=1),
     Case(

@@ -47,6 +47,12 @@ from tests.support.surveys import (
 )
 
 
+def sharing_a_host(memory_gib):
+    settings = {"storage.block-cache.capacity": "28GiB"}
+    stores = (SurveyedMember(f"tikv{n}", address=f"h1:2016{n}", settings=settings) for n in range(2))
+    return Survey(tuple(stores), host_memory_bytes={"h1": memory_gib << 30})
+
+
 def restarted(ending):
     run = PreviousRun(ending, last_seen_at=9980)
     return survey(member={"started_at": 9990, "previous_run": run}, pd_page=f"{metrics.START_TIME} 1", at=10_000)
@@ -61,6 +67,7 @@ CASES = {  # rule -> (a survey that triggers it, a similar one that does not)
     ),
     "retired_store": pair(lambda state: survey({"state": state}, member={"is_active": False}), "Tombstone", "Offline"),
     "recent_restart": pair(restarted, RunEnding.PANIC, RunEnding.CLEAN),
+    "caches_overcommit_host": pair(sharing_a_host, 64, 128),
     "loading_store": (host(is_loading=True), host()),
     "etcd_quota": pair(lambda size: survey(pd_page=f"{metrics.ETCD_QUOTA} 100\n{metrics.ETCD_SIZE} {size}"), 81, 79),
     "safe_point_held": pair(lambda store: survey(store, safe_point_ages_s={"feed": 7200}, gc_age_s=7200), FILLING, {}),

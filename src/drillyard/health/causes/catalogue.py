@@ -46,6 +46,7 @@ FINDINGS_ONLY = {  # causes that no drill has, so operators cannot choose them
     "clock-drift": "The members' clocks disagree.",
     "critical-error": "A store has recorded an error that TiKV considers critical.",
     "diagnosis-incomplete": "Drillyard could not read all the facts that its rules need.",
+    "memory-overcommitted": "The stores on one host may together cache more than its memory allows.",
     "near-limit": "A member is close to its memory or open file limit.",
     "recent-restart": "A member is running, but has recently crashed or been restarted.",
     "region-oversized": "A region has grown far beyond the size at which it should split.",

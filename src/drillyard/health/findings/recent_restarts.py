@@ -6,11 +6,11 @@ the whole cluster is not a restart at all.
 
 from __future__ import annotations
 
-import re
 import shlex
 from collections.abc import Iterator
 
 from drillyard.health.findings import metrics
+from drillyard.health.findings.resources import block_cache_bytes
 from drillyard.health.findings.rule import Match, rule
 from drillyard.health.findings.survey import Survey, SurveyedMember
 from drillyard.health.previous_runs import PreviousRun, RunEnding
@@ -24,7 +24,6 @@ CLOCK_MARGIN_S = 1.0  # start times are rounded down to seconds
 LOOP_STARTS = 3
 MAX_EXAMINED = 8
 MIN_SHOWN_SHARE = 0.01  # of the memory
-_SIZE = re.compile(r"(\d+(?:\.\d+)?)([KMGT]?)i?B")
 
 
 def find_late_starters(survey: Survey) -> list[SurveyedMember]:
@@ -105,14 +104,9 @@ def _describe_memory(member: SurveyedMember, run: PreviousRun) -> str:
     text = f"; it has {total / 2**30:.1f} GiB of memory"
     if (used := member.metrics.highest(metrics.MEMORY) / total) >= MIN_SHOWN_SHARE:
         text += f", and now uses {used:.0%}"
-    if (cache := _block_cache_bytes(member) / total) >= MIN_SHOWN_SHARE:
+    if (cache := block_cache_bytes(member) / total) >= MIN_SHOWN_SHARE:
         text += f"; its block cache may take {cache:.0%}"
     return text
-
-
-def _block_cache_bytes(member: SurveyedMember) -> int:
-    found = _SIZE.fullmatch(str(member.settings.get("storage.block-cache.capacity")))
-    return int(float(found[1]) * 1024 ** " KMGT".index(found[2] or " ")) if found else 0
 
 
 def _suggest_fix(survey: Survey, member: SurveyedMember, run: PreviousRun) -> str:

@@ -152,6 +152,7 @@ class Survey:
     timestamps_ahead_s: float = 0.0  # of this machine's clock
     transactions: tuple[SurveyedTransaction, ...] = ()
     jobs: tuple[SurveyedJob, ...] = ()
+    host_memory_bytes: Mapping[str, int] = field(default_factory=dict)  # by host name, if its caches may be too large
     is_attached: bool = False
     is_tidb: bool = False
     option: str = ""  # selects this cluster in a command, such as " --name prod"

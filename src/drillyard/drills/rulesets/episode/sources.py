@@ -19,7 +19,7 @@ def hash_level(level: int) -> str:
 
 SUITE = GeneratedSuite(
     name="episodes",
-    version=2,
+    version=3,
     levels={generator.name_of(level): level for level in generator.LEVELS},
     first_test_seed=FIRST_TEST_SEED,
     generate=generator.generate_episode,

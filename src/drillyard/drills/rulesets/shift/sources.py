@@ -24,7 +24,7 @@ def hash_level(level: int) -> str:
 
 SUITE = GeneratedSuite(
     name="shifts",
-    version=4,
+    version=5,
     levels={generator.name_of(level): level for level in generator.LEVELS},
     first_test_seed=FIRST_TEST_SEED,
     generate=generator.generate_shift,

@@ -45,6 +45,8 @@ class ServerInfo:
 def _load() -> Iterator[pb.ServerInfoItem]:
     averages = _STANDARD_LOAD if standard_host.is_active() else os.getloadavg()
     yield _item("cpu", "cpu", {f"load{span}": f"{load:.2f}" for span, load in zip((1, 5, 15), averages, strict=True)})
+    total = memory_quota() if standard_host.is_active() else os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    yield _item("memory", "virtual", {"total": total})
 
 
 def _system() -> Iterator[pb.ServerInfoItem]:
