@@ -15,7 +15,7 @@ HASHES = {1: "ddc3e7c14c54", 2: "5cb05f026931", 3: "b98b8e5375b7", 4: "fb15cb033
 @pytest.mark.parametrize("level", LEVELS)
 def test_the_generator_is_unchanged(level):
     """If it has changed, raise the suite's version and run `python -m tools.shifts`."""
-    assert (catalogue.VERSIONS["episodes"], catalogue.hash_of(f"episode-{level}")) == (2, HASHES[level])
+    assert (catalogue.VERSIONS["episodes"], catalogue.hash_of(f"episode-{level}")) == (3, HASHES[level])
 
 
 @pytest.mark.parametrize(("level", "counts"), [(1, {1}), (2, {1, 2}), (3, {2})])

@@ -29,7 +29,7 @@ def shifts(level, first_seed=0):
 
 def test_the_generator_is_unchanged(level):
     """If it has changed, raise the suite's version and run `python -m tools.shifts`."""
-    assert (catalogue.VERSIONS["shifts"], catalogue.hash_of(f"shift-{level}")) == (4, HASHES[level])
+    assert (catalogue.VERSIONS["shifts"], catalogue.hash_of(f"shift-{level}")) == (5, HASHES[level])
 
 
 def test_no_kind_of_event_and_no_complication_occurs_twice(level):
