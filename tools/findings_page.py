@@ -53,7 +53,7 @@ minutes per PD member.
 | --- | --- |
 | A panic, a fatal error, or no shutdown line, which suggests a kill or a lack of memory | For 30 minutes |
 | A clean shutdown | From 2 to 10 minutes after the start, unless it is part of a rolling restart |
-| Unknown, because the log cannot be searched | For 10 minutes, unless it is part of a rolling restart |
+| Unknown, because the log cannot be searched | For 10 minutes, unless another member is restarting now |
 | In any way, with three starts in 30 minutes | While that holds |
 
 A restart counts as rolling if another member is restarting, or started within 10 minutes of it. A start of the whole
@@ -69,6 +69,7 @@ restart by themselves, so they never have this finding.
 While PD moves the replicas off a store that is being removed, the health checks pass and `store-offline` is a warning.
 The removal counts as progressing if a replica left the store in the last {RECENT_S // 60} minutes, or if a move is
 running and none has failed in that time. Otherwise `verify` fails, and the finding gives the reason.
+A TiFlash store holds no voters, so its removal is only a warning even if it has stalled.
 
 ## Rules that were not checked
 
@@ -101,9 +102,8 @@ LIMITS = f"""
 - Locks are scanned only if all members run. With more than {MAX_LOCK_SCAN_REGIONS} regions, the scan covers the
   {MAX_SUSPECT_REGIONS} regions in which the stores report the oldest resolved timestamps. Emulated stores report none.
 - TiDB's `tidb_gc_life_time` cannot be read without SQL, so a value of more than two days is reported as `gc-off`.
-- `repair-off` does not cover an online unsafe recovery, during which PD suspends scheduling until it ends or times out.
-- `stores-uneven` compares only stores with the same labels, apart from the narrowest location label. It does not read
-  placement rules, which may intend the difference.
+- Only the placement rules of the group `pd` are read. TiDB's placement policies may intend a difference between stores,
+  so under TiDB, `stores-uneven` compares only stores with the same labels, apart from the narrowest.
 - Of several failed health checks, only the first is diagnosed. The rules above apply regardless.
 - Thread pools are measured only on stores that are read twice. Real stores update RocksDB's stall time every 10 s, so
   most readings miss it; flow control, which replaces those stalls by default, is always visible.

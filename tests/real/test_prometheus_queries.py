@@ -27,7 +27,7 @@ CASES = {  # (leader count per scraped store, or None if it is down; expected al
 Series = dict[str, object]
 
 
-def series_of(release: str, leaders: tuple[int | None, ...], tiflash: int = 0) -> Series:
+def series_of(release: str, leaders: tuple[int | None, ...], tiflash: int = 0, engine: str = "tiflash") -> Series:
     series: Series = {'up{job="pd"}': 1, 'etcd_server_is_leader{job="pd"}': 1}
     for kind, each in {"store_up_count": 1, "store_serving_count": 1, "leader_count": 2, "region_count": 6}.items():
         for pd in ("pd0", "pd1"):  # both export the metric just after a leader change
@@ -37,7 +37,7 @@ def series_of(release: str, leaders: tuple[int | None, ...], tiflash: int = 0) -
                 series[f"pd_cluster_status{{{labels}}}"] = 3 * each + on_tiflash
                 series[f'pd_scheduler_store_status{{{labels}, store="90"}}'] = on_tiflash
             else:
-                series[f'pd_cluster_status{{{labels}, engine="tiflash", store="90"}}'] = on_tiflash
+                series[f'pd_cluster_status{{{labels}, engine="{engine}", store="90"}}'] = on_tiflash
                 series |= {f'pd_cluster_status{{{labels}, engine="tikv", store="{n}"}}': each for n in range(3)}
     for number, led in enumerate(leaders):
         labels = f'job="tikv", member="tikv{number}"'
@@ -94,10 +94,12 @@ def test_rules_and_panels_mean_the_same(release: str, tmp_path: Path) -> None:
     check_rules(tmp_path, alert_rules(5), tests)
 
 
-@pytest.mark.parametrize("release", ["8.1", "8.5.5"])
-def test_tiflash_changes_no_alert(release: str, tmp_path: Path) -> None:
-    tests = [scenario(name, series_of(release, led, 1), firing(alerts)) for name, (led, alerts) in CASES.items()]
-    known = [TiFlashStore("tiflash-90", "flash:3930", "Up")] if release == "8.1" else []
+@pytest.mark.parametrize(("release", "engine"), [("8.1", ""), ("8.5.5", "tiflash"), ("8.5.5", "tikv")])
+def test_tiflash_changes_no_alert(release: str, engine: str, tmp_path: Path) -> None:
+    tests = [
+        scenario(name, series_of(release, led, 1, engine), firing(alerts)) for name, (led, alerts) in CASES.items()
+    ]
+    known = [TiFlashStore("tiflash-90", "flash:3930", "Up")] if engine != "tiflash" else []
     check_rules(tmp_path, alert_rules(5, known), tests)
 
 

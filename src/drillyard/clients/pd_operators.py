@@ -27,9 +27,9 @@ class RecentOperators:
             return any(" finished" in one for one in ended)
         return any(map(step.search, self.running))
 
-    @property
-    def is_balancing(self) -> bool:
-        return any(one.startswith(("balance-leader", "balance-region")) for one in (*self.running, *self.ended))
+    def is_balancing(self, kind: str) -> bool:
+        """`kind` is "leader" or "region"."""
+        return any(one.startswith(f"balance-{kind}") for one in (*self.running, *self.ended))
 
 
 async def read_recent_operators(pd_get: Callable[[str], Awaitable[Any]], now: float) -> RecentOperators:

@@ -349,7 +349,7 @@ def _store_problems(
         yield UnmetCondition(f"{name} is {store.state}, not Up ({_describe_heartbeat(store, age_s)})", (name,))
         return
     if state := describe_if_inactive(observation, name):
-        yield UnmetCondition(f"{name} {state}, although PD still lists it as Up", (name,))
+        yield UnmetCondition(f"{name} {state}, although PD still lists it as {store.state}", (name,))
         return
     process = observation.answer(Probe.PROCESS, name, DeployedMember)
     if process is None:
@@ -357,12 +357,16 @@ def _store_problems(
             f"cannot tell whether {name}'s heartbeat is fresh, because its start time is unknown", (name,), False
         )
     elif store.last_heartbeat < process.began_at:
-        yield UnmetCondition(f"{name} is Up in PD's list, but has sent no heartbeat since it was started", (name,))
+        yield UnmetCondition(
+            f"{name} is {store.state} in PD's list, but has sent no heartbeat since it was started", (name,)
+        )
     if age_s < -CLOCK_SKEW_S:
-        text = f"{name} is Up in PD's list, but its last heartbeat is {-age_s:.0f} s ahead of this machine's clock"
-        yield UnmetCondition(f"{text} and may be stale", (name,), False)
+        text = f"{name} is {store.state} in PD's list, but its last heartbeat is {-age_s:.0f} s ahead"
+        yield UnmetCondition(f"{text} of this machine's clock and may be stale", (name,), False)
     if age_s > observation.started.heartbeat_fresh_s:
-        yield UnmetCondition(f"{name} is Up in PD's list, but its {_describe_heartbeat(store, age_s)}", (name,))
+        yield UnmetCondition(
+            f"{name} is {store.state} in PD's list, but its {_describe_heartbeat(store, age_s)}", (name,)
+        )
 
 
 def has_too_few_replicas(observation: Observation) -> bool:

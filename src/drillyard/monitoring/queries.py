@@ -5,8 +5,6 @@ The `only` parameter holds extra label matchers, each followed by a comma.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-
 
 def pd_count_query(types: str, only: str = "") -> str:
     """Return a query for the total of the `pd_cluster_status` series whose type matches `types`.
@@ -18,16 +16,19 @@ def pd_count_query(types: str, only: str = "") -> str:
     return f"max by (tidb_cluster) (sum by (tidb_cluster, instance) ({series}))"
 
 
-def tikv_count_query(types: str, tiflash_share: str) -> str:
-    """Like `pd_count_query`, without TiFlash. Before 8.5.5, PD has no `engine` label, so its share is subtracted."""
-    labelled, unlabelled = (pd_count_query(types, f'engine="{engine}",') for engine in ("tikv", ""))
-    return f"({labelled} or {unlabelled} - {tiflash_share})"
+def tikv_count_query(types: str, tiflash_ids: str, tiflash_share: str) -> str:
+    """Like `pd_count_query`, without TiFlash. `tiflash_ids` is a pattern that matches its stores' IDs.
+
+    PD 8.5.5 labels TiFlash's compute nodes as TiKV. Earlier versions export only a total, so its share is subtracted.
+    """
+    labelled = pd_count_query(types, 'engine="tikv",' + (f'store!~"{tiflash_ids}",' if tiflash_ids else ""))
+    total = pd_count_query(types, 'engine="",')
+    return f"({labelled} or {total} - {tiflash_share})"
 
 
-def replicas_on_stores_query(store_ids: Iterable[int]) -> str:
+def replicas_on_stores_query(store_ids: str) -> str:
     """Return a query for the replicas that PD counts on these stores, which is 0 if it knows none of them."""
-    stores = "|".join(map(str, store_ids))
-    series = f'pd_scheduler_store_status{{type="region_count",store=~"{stores}"}}'
+    series = f'pd_scheduler_store_status{{type="region_count",store=~"{store_ids}"}}'
     total = f"max by (tidb_cluster) (sum by (tidb_cluster, instance) ({series}))"
     return f"({total} or 0 * {pd_count_query('region_count')})"
 

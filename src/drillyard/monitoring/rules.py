@@ -33,10 +33,10 @@ class AlertRule:
 
 def list_alert_rules(tiflash: Sequence[TiFlashStore] = ()) -> tuple[AlertRule, ...]:
     """PD's counts include TiFlash, which holds no voters and is not scraped."""
-    serving = tikv_count_query("store_(serving|preparing)_count", str(sum(one.state != "Offline" for one in tiflash)))
+    ids, staying = "|".join(str(one.store_id) for one in tiflash), sum(one.state != "Offline" for one in tiflash)
+    serving = tikv_count_query("store_(serving|preparing)_count", ids, str(staying))
     not_scraped = serving + ' > count by (tidb_cluster) (up{job="tikv"})'
-    on_tiflash = replicas_on_stores_query(one.store_id for one in tiflash) if tiflash else "0"
-    replicas = tikv_count_query("region_count", on_tiflash)
+    replicas = tikv_count_query("region_count", ids, replicas_on_stores_query(ids) if ids else "0")
     # If half of all replicas are lost, at least one region has lost quorum. Leader counts can miss this, because in
     # real TiKV the leader of a hibernated region takes minutes to step down.
     half_are_lost = f"({replicas} > 0) >= 2 * {store_count_query('region')}"

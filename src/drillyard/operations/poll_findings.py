@@ -21,7 +21,7 @@ from drillyard.health.restarts import PdTransitionAllowance
 from drillyard.model.topology import Role
 from drillyard.operations.explain_failure import explain
 from drillyard.operations.findings import collect_findings
-from drillyard.operations.survey.restart_history import RestartHistory
+from drillyard.operations.survey.restart_history import PATIENT_TIMEOUT_S, RestartHistory
 from drillyard.runtimes.trial_lock import is_in_trial
 from drillyard.watch.finding_tracker import FindingsUpdate, track_findings
 from drillyard.watch.watcher import Health, Watcher
@@ -71,7 +71,7 @@ class FindingsPoller:
         self._schedule = SurveySchedule()
         self._latest = FindingsUpdate()
         self._pd_transitions = PdTransitionAllowance()
-        self._restarts = RestartHistory()
+        self._restarts = RestartHistory(PATIENT_TIMEOUT_S)
 
     async def changes(self, watcher: Watcher) -> AsyncGenerator[IncidentEvent | Health | FindingsUpdate]:
         """Yield the watcher's changes, and an update after each survey. Close the generator to stop surveying."""

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterable
 
 from drillyard.clients.pd_api import PdApi
 from drillyard.clients.pd_operators import read_recent_operators
 from drillyard.model.observation import ObservedStore
 
-TRUSTED_FOR_S = 20.0  # a removal takes hours, and PD's list of operators can be long
+# How long an answer is reused. A removal takes hours, and PD's list of operators can be long.
+MOVING_FOR_S, STALLED_FOR_S = 20.0, 5.0
 
 
 class RemovalProbe:
@@ -16,19 +18,15 @@ class RemovalProbe:
 
     def __init__(self, now: Callable[[], float], is_enabled: Callable[[], bool]) -> None:
         self._now, self._is_enabled = now, is_enabled
-        self._trusted_until: dict[int, float] = {}
+        self._moving: set[int] = set()
+        self._read_at = -math.inf
 
     async def find_draining(self, stores: Iterable[ObservedStore], pd: PdApi) -> tuple[int, ...]:
         """Return the stores' IDs. An empty store counts, because it is about to become a tombstone."""
         if not (leaving := [store for store in stores if store.is_leaving]) or not self._is_enabled():
             return ()
-        now = self._now()
-
-        def is_draining(store: ObservedStore) -> bool:
-            return not store.region_count or now < self._trusted_until.get(store.store_id, 0.0)
-
-        if not all(map(is_draining, leaving)):
+        holding, now = {store.store_id for store in leaving if store.region_count}, self._now()
+        if holding and now - self._read_at > (MOVING_FOR_S if holding <= self._moving else STALLED_FOR_S):
             recent = await read_recent_operators(pd.read_from_any_member, now)
-            moving = (store.store_id for store in leaving if recent.is_emptying(store.store_id))
-            self._trusted_until = dict.fromkeys(moving, now + TRUSTED_FOR_S)
-        return tuple(store.store_id for store in leaving if is_draining(store))
+            self._moving, self._read_at = set(filter(recent.is_emptying, holding)), now
+        return tuple(store.store_id for store in leaving if store.store_id not in holding - self._moving)

@@ -68,6 +68,7 @@ CASES = {  # rule -> (a survey that triggers it, a similar one that does not)
     "retired_store": pair(lambda state: survey({"state": state}, member={"is_active": False}), "Tombstone", "Offline"),
     "recent_restart": pair(restarted, RunEnding.PANIC, RunEnding.CLEAN),
     "caches_overcommit_host": pair(sharing_a_host, 64, 128),
+    "tiflash_removal": pair(lambda state: survey(tiflash={"tiflash-9": StoreRecord(9, state)}), "Offline", "Up"),
     "loading_store": (host(is_loading=True), host()),
     "etcd_quota": pair(lambda size: survey(pd_page=f"{metrics.ETCD_QUOTA} 100\n{metrics.ETCD_SIZE} {size}"), 81, 79),
     "safe_point_held": pair(lambda store: survey(store, safe_point_ages_s={"feed": 7200}, gc_age_s=7200), FILLING, {}),
@@ -78,7 +79,7 @@ CASES = {  # rule -> (a survey that triggers it, a similar one that does not)
     "space_ratio_lowered": pair(lambda ratio: survey(FILLING, config={"schedule.low-space-ratio": ratio}), 0.7, 0.79),
     "removal_in_progress": pair(lambda state: survey({"state": state}, have_checks_passed=True), "Offline", "Up"),
     "removal_stalled": (leaving(), survey({"state": "Offline", "replicas": 24})),
-    "stores_uneven": pair(lambda is_balancing: uneven(is_balancing=is_balancing), False, True),
+    "stores_uneven": pair(lambda kinds: uneven(balancing=kinds), (), ("leader", "region")),
     "region_oversized": pair(lambda size: survey(region_sizes_mib={7: size}), 3000, 300),
     "gc_off": pair(lambda store: survey(store, gc_age_s=math.inf), FILLING, {"free": 0.1}),
     "low_space": pair(lambda has_room: survey({"is_low_on_space": True, "has_room_to_grow": has_room}), False, True),
@@ -296,14 +297,14 @@ def test_a_store_is_not_replaced_if_a_placement_rule_may_leave_no_other_copy(vot
 
 
 @pytest.mark.parametrize(
-    ("age_s", "page", "is_reported"), [(40, "", False), (700, "", True), (40, prewrites(60), True)]
+    ("age_s", "page", "is_reported"),
+    [
+        (40, "", False),
+        (700, "", True),
+        (40, prewrites(60), False),
+        (40, f'{metrics.LOCK_QUEUE}{{type="waiters"}} 500', True),
+    ],
 )
 def test_a_large_transaction_is_routine_under_tidb_unless_it_blocks_others(age_s, page, is_reported):
     surveyed = survey(page=page, transactions=(SurveyedTransaction(age_s, age_s + 15, True),), is_tidb=True)
-    assert found(surveyed) == [("long-transaction",)] * is_reported
-
-
-def test_placement_rules_count_even_if_the_health_checks_did_not_read_them():
-    rules = ({"id": "scratch", "role": "voter", "count": 1},)
-    (finding,) = find_all(replace(host(rejected_store_id=99), placement_rules=rules))
-    assert "drillyard replace" not in finding.fix
+    assert (("long-transaction",) in found(surveyed)) == is_reported

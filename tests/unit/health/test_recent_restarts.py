@@ -60,6 +60,7 @@ SITUATIONS = {
     "a loop of clean restarts": (survey(RunEnding.CLEAN, 10, starts_s=(200, 100, 10)), True),
     "three starts of the whole cluster": (survey(RunEnding.CLEAN, 10, (13, 13), starts_s=(200, 100, 10)), False),
     "a lone start without a log": (survey(RunEnding.UNKNOWN, 10), True),
+    "two starts without a log": (survey(RunEnding.UNKNOWN, 10, (150, DAY)), True),
     "a new cluster without logs": (survey(RunEnding.UNKNOWN, 10, (40, 40)), False),
 }
 

@@ -10,7 +10,7 @@ import pytest
 from drillyard.clients.pd_operators import RecentOperators
 from drillyard.health.findings.finding import Severity
 from drillyard.health.findings.rules import find_all
-from drillyard.health.findings.survey import TemporarySetting
+from drillyard.health.findings.survey import StoreRecord, TemporarySetting
 from tests.support.surveys import BALANCERS, ISOLATED, found, leaving, survey, uneven
 
 NO_RULES = {"replication.enable-placement-rules": "false"}
@@ -111,7 +111,7 @@ def with_full_store(surveyed):
         (leaving(config={"replication.max-replicas": 4}), "only 3 others are up"),
         (with_full_store(leaving()), "too little space on tikv0"),
         (leaving(temporary_settings={"remove-peer-4": TemporarySetting(0.1)}), "only 0.1 replicas a minute"),
-        (leaving(config=ISOLATED, zones="aabc"), "the other stores cover only 2"),
+        (leaving(config=ISOLATED, zones="aabc"), "the live stores cover 2"),
         (leaving(), "no setting, limit or full store explains it"),
     ],
 )
@@ -148,7 +148,46 @@ def test_stores_that_are_uneven_by_design_give_no_finding():
     assert found(uneven(uptime_s=60)) == []
     assert found(uneven(counts=(20, 20, 20, 5))) == []
     zones = [{"zone": zone, "host": f"h{n}"} for n, zone in enumerate("aabc")]
-    assert found(uneven(zones, (150, 150, 300, 300), **by("zone,host"))) == []
+    assert found(uneven(zones, (150, 150, 300, 300), is_tidb=True, **by("zone,host"))) == []
+    (finding,) = find_all(uneven(zones, (150, 150, 300, 300), **by("zone,host")))
+    assert ("leaders" in finding.measured, "replicas" in finding.measured) == (True, False)
+    assert found(uneven(balancing=("region",))) == [("stores-uneven",)]
     assert found(uneven(zones, (250, 50, 300, 300), **by("zone,host"))) == [("stores-uneven",)]
-    assert found(uneven([{"host": host} for host in "aabc"], (150, 150, 300, 300), **by("host"))) == []
+    assert found(uneven([{"host": host} for host in "aabc"], (150, 150, 300, 300), is_tidb=True, **by("host"))) == []
     assert found(uneven(settings={"schedule.leader-schedule-limit": 0})) == BALANCE
+
+
+def test_only_the_throttled_limit_of_the_throttled_store_is_raised():
+    (finding,) = find_all(survey(config={"schedule.store-limit.4.add-peer": 0.01}))
+    assert (finding.subjects, command_of(finding)[3:]) == (("tikv3",), ["rate=15", "kind=add-peer", "member=tikv3"])
+
+
+@pytest.mark.parametrize(
+    ("rule", "labels", "is_stuck"),
+    [
+        ({"isolation_level": "zone"}, {"zone": "a"}, True),
+        ({"isolation_level": "zone"}, {"zone": "c"}, False),
+        ({"label_constraints": [{"key": "zone", "op": "in", "values": ["a"]}]}, {"zone": "b"}, True),
+        ({"label_constraints": [{"key": "zone", "op": "notIn", "values": ["b"]}]}, {"zone": "c"}, False),
+        ({"count": 4}, {"specialUse": "reserved"}, True),
+        ({"count": 4}, {"$dedicated": "yes"}, True),
+        ({"count": 4, "role": "learner"}, {"$dedicated": "yes"}, False),
+    ],
+)
+def test_labels_that_leave_a_replica_no_store(rule, labels, is_stuck):
+    rules = ({"id": "own", "count": 3, "location_labels": ["zone"]} | rule,)
+    surveyed = survey({"labels": labels}, zones="aabc", placement_rules=rules, short_regions=5)
+    assert found(surveyed) == [("no-store-fits",)] * is_stuck
+
+
+def test_a_recovery_and_a_ban_on_splits_are_named():
+    assert found(survey(is_recovering=True)) == REPAIR
+    banned = {"schedule.enable-tikv-split-region": TemporarySetting("false", 60)}
+    (finding,) = find_all(survey(region_sizes_mib={7: 3000}, temporary_settings=banned))
+    assert "path=/config?ttlSecond=0" in command_of(finding)
+
+
+def test_a_stalled_tiflash_removal_names_the_likely_reason():
+    tiflash = {"tiflash-9": StoreRecord(9, "Offline", replicas=500)}
+    (finding,) = find_all(survey(tiflash=tiflash, stalled_store_ids=(9,)))
+    assert ("not moving" in finding.measured, "TIFLASH REPLICA" in finding.fix) == (True, True)

@@ -110,7 +110,9 @@ def describe_transaction(age_s: float, lock_ttls_s: Collection[float]) -> Survey
 def long_transaction(survey: Survey) -> Iterator[Match]:
     if live := [one for one in survey.transactions if one.is_renewed and one.ttl_s > one.age_s]:
         oldest = max(live, key=lambda one: one.age_s)
-        is_blocking = any(_has_many_conflicts(store) or _has_queued_writes(store) for store in survey.stores)
+        is_blocking = any(  # under TiDB, failed prewrites are often duplicate keys
+            _has_queued_writes(store) or (_has_many_conflicts(store) and not survey.is_tidb) for store in survey.stores
+        )
         if survey.is_tidb and not is_blocking and oldest.age_s < TIDB_OLD_TRANSACTION_S:
             return
         yield Match(

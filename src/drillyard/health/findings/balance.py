@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import json
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from statistics import median
 from urllib.parse import quote
 
 from drillyard.health.causes.cause import join_names
 from drillyard.health.findings.overload import is_under_pressure
 from drillyard.health.findings.pd_switches import IF_UNINTENDED, PdSwitch, find_switched_off, resume_command
+from drillyard.health.findings.placement import can_hold
 from drillyard.health.findings.rule import Match, list_briefly, names_of, rule
-from drillyard.health.findings.survey import Survey, SurveyedMember
+from drillyard.health.findings.survey import StoreRecord, Survey, SurveyedMember
 
 UNEVEN = "stores-uneven"
 MAX_SCORE_RATIO, MIN_COUNT_GAP, SETTLED_AFTER_S = 1.5, 50, 600
@@ -111,18 +112,24 @@ def balance_off(survey: Survey) -> Iterator[Match]:
         )
 
 
-def _group_comparable_stores(survey: Survey) -> list[list[SurveyedMember]]:
+def _find_settled_stores(survey: Survey) -> list[SurveyedMember]:
+    def is_avoided(store: StoreRecord) -> bool:
+        has_no_weight = not (store.leader_weight and store.region_weight)
+        return store.is_evicted or store.is_low_on_space or store.slow_score > 1 or has_no_weight
+
+    stores = (one for one in survey.stores if one.is_up and one.store.uptime_s > SETTLED_AFTER_S)
+    return [one for one in stores if not is_avoided(one.store) and can_hold(one.store, ())]
+
+
+def _group_by_domain(survey: Survey, stores: Sequence[SurveyedMember]) -> list[list[SurveyedMember]]:
     """Group the stores between which PD is free to move replicas: those that differ only in the narrowest label.
 
     Zones may be uneven by design, and so may hosts that have different numbers of stores.
     """
-    narrowest = str(survey.settings.get("replication.location-labels", "")).rpartition(",")[2]
+    narrowest = str(survey.settings.get("replication.location-labels") or "host").rpartition(",")[2]
     groups: dict[object, list[SurveyedMember]] = defaultdict(list)
-    for one in survey.stores:
-        store = one.store
-        is_avoided = store.is_evicted or store.is_low_on_space or store.slow_score > 1
-        if one.is_up and store.uptime_s > SETTLED_AFTER_S and not is_avoided:
-            groups[frozenset(pair for pair in store.labels.items() if pair[0] != narrowest)].append(one)
+    for one in stores:
+        groups[frozenset(pair for pair in one.store.labels.items() if pair[0] != narrowest)].append(one)
 
     def has_equal_domains(group: Sequence[SurveyedMember]) -> bool:
         return len(set(Counter(one.store.labels.get(narrowest, one.name) for one in group).values())) == 1
@@ -130,16 +137,27 @@ def _group_comparable_stores(survey: Survey) -> list[list[SurveyedMember]]:
     return [group for group in groups.values() if has_equal_domains(group)]
 
 
-def find_uneven_stores(survey: Survey) -> Iterator[str]:
-    """Describe each gap that PD would normally close. Its scores allow for weights and disk sizes."""
-    regions = sum(one.store.leaders for one in survey.stores)
-    for group in _group_comparable_stores(survey):
-        leaders = sorted((one.store.leader_score, one.store.leaders, one.name) for one in group)
-        replicas = sorted((one.store.region_score, one.store.replicas, one.name) for one in group)
-        for what, ranked in (("leaders", leaders), ("replicas", replicas)):
-            (low, few, emptiest), (high, many, fullest) = ranked[0], ranked[-1]
-            if high > MAX_SCORE_RATIO * low and many - few >= MIN_COUNT_GAP and few < regions:
-                yield f"{fullest} has {many} {what} but {emptiest} has {few}"
+def find_uneven_stores(survey: Survey) -> Iterator[tuple[str, str]]:
+    """Yield the kind and description of each gap that PD would close. Its scores allow for weights and disks."""
+    regions, stores = sum(one.store.leaders for one in survey.stores), _find_settled_stores(survey)
+    domains = _group_by_domain(survey, stores)
+    may_pin_leaders = survey.is_tidb or any(
+        rule.get("label_constraints") or rule.get("role") in ("leader", "follower") for rule in survey.placement_rules
+    )
+    for group in filter(None, domains if may_pin_leaders else [stores]):
+        ranked = ((one.store.leader_score, one.store.leaders, one.store.replicas, one.name) for one in group)
+        yield from (("leader", gap) for gap in _describe_gap(ranked, "leaders"))
+    for group in domains:
+        ranked = ((one.store.region_score, one.store.replicas, regions, one.name) for one in group)
+        yield from (("region", gap) for gap in _describe_gap(ranked, "replicas"))
+
+
+def _describe_gap(stores: Iterable[tuple[float, int, int, str]], what: str) -> Iterator[str]:
+    """Each store is given as its score, its count, the most that it could have, and its name."""
+    ranked = sorted(stores)
+    (low, few, most, emptiest), (high, many, _, fullest) = ranked[0], ranked[-1]
+    if high > MAX_SCORE_RATIO * low and many - few >= MIN_COUNT_GAP and few < most:
+        yield f"{fullest} has {many} {what} but {emptiest} has {few}"
 
 
 @rule(
@@ -148,7 +166,7 @@ def find_uneven_stores(survey: Survey) -> Iterator[str]:
     f"the other's score and {MIN_COUNT_GAP} more leaders or replicas, and PD has stopped balancing",
 )
 def stores_uneven(survey: Survey) -> Iterator[Match]:
-    if survey.is_balancing is False and (gaps := list(find_uneven_stores(survey))):
+    if gaps := [gap for kind, gap in find_uneven_stores(survey) if kind not in survey.balancing]:
         yield Match(
             (),
             f"{list_briefly(gaps)}, and PD is not balancing them",

@@ -74,9 +74,11 @@ def _is_unplanned(survey: Survey, member: SurveyedMember, run: PreviousRun) -> b
     if run.ending not in (RunEnding.CLEAN, RunEnding.UNKNOWN):
         ran_with_the_others = run.last_seen_at > cluster_started_at + CLOCK_MARGIN_S
         return ran_with_the_others or started_at > cluster_started_at + CLUSTER_START_S
+    if run.ending is RunEnding.UNKNOWN and started_at < cluster_started_at + CLUSTER_START_S:
+        return False
     is_series = member.restart.is_in_progress or any(
         other.restart in (RestartState.HANDING_OVER, RestartState.DOWN)
-        or abs(start_time_of(other) - started_at) < PLANNED_S
+        or (run.ending is RunEnding.CLEAN and abs(start_time_of(other) - started_at) < PLANNED_S)
         for other in survey.members
         if other is not member
     )

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import suppress
 
-from drillyard.health.findings.pd_switches import PdSwitch, find_paused_checkers, find_switched_off
+from drillyard.health.findings.pd_switches import PdSwitch, boolean_switch, find_paused_checkers, find_switched_off
 from drillyard.health.findings.rule import Match, list_briefly, rule
 from drillyard.health.findings.survey import Survey
 from drillyard.inputs.limits import BadInput
@@ -15,6 +15,7 @@ MIN_SMALL_REGIONS = 32
 OVERSIZED_MIB = 1024  # where TiKV's own alert fires
 MERGE_CHECKER = "merge"
 MERGE_SIZE, MERGE_LIMIT = PdSwitch("schedule.max-merge-region-size", 54), PdSwitch("schedule.merge-schedule-limit", 8)
+SPLIT_SWITCH = boolean_switch("schedule.enable-tikv-split-region")
 MERGE_SWITCHES = (MERGE_SIZE, PdSwitch("schedule.max-merge-region-keys", 540_000), MERGE_LIMIT)
 
 
@@ -43,10 +44,15 @@ def _largest_usual_mib(survey: Survey) -> int:
 def region_oversized(survey: Survey) -> Iterator[Match]:
     limit_mib = _largest_usual_mib(survey)
     sizes = ((size, region) for region, size in survey.region_sizes_mib.items() if size > limit_mib)
-    if large := sorted(sizes, reverse=True):
+    if not (large := sorted(sizes, reverse=True)):
+        return
+    measured = list_briefly(f"region {region} holds {size / 1024:.1f} GiB" for size, region in large)
+    if forbidden := list(find_switched_off(survey, [SPLIT_SWITCH], f"regions do not split: {measured}")):
+        yield from forbidden
+    else:
         yield Match(
             (),
-            list_briefly(f"region {region} holds {size / 1024:.1f} GiB" for size, region in large),
+            measured,
             survey.pd_ctl("region topsize"),
             "if an import is running, wait for it; otherwise look for failed splits in the log of the region's leader, "
             f"and run {survey.act('split-region', region=large[0][1])}",

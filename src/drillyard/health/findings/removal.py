@@ -5,25 +5,24 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from drillyard.health.causes.cause import NO_DATA_LOST
-from drillyard.health.findings.pd_switches import IF_UNINTENDED
+from drillyard.health.findings.placement import find_unplaceable
 from drillyard.health.findings.repair import (
-    DEFAULT_STORE_LIMIT,
-    MIN_STORE_LIMIT,
     find_repair_blockers,
+    find_throttled_stores,
     is_too_full_for_pd,
-    store_limit,
 )
 from drillyard.health.findings.rule import Match, list_briefly, names_of, rule
-from drillyard.health.findings.survey import Survey, SurveyedMember
+from drillyard.health.findings.survey import StoreRecord, Survey, SurveyedMember
 from drillyard.model.plurals import format_count
 
 OFFLINE = "store-offline"
 SAFE = f"{NO_DATA_LOST}; each replica is replaced before it is deleted"
 OR_CANCEL = "if the removal is unexpected, ask the cluster's owner whether to cancel it"
+KEEP_RUNNING = f"keep it running until PD lists it as Tombstone; {OR_CANCEL}"
 
 
-def _describe(store: SurveyedMember) -> str:
-    return f"{store.name} is being removed, with {format_count(store.store.replicas, 'replica')} left"
+def _describe(name: str, store: StoreRecord) -> str:
+    return f"{name} is being removed, with {format_count(store.replicas, 'replica')} left"
 
 
 @rule(OFFLINE, "a store is being removed (a warning while PD moves its replicas)", data=SAFE)
@@ -31,8 +30,8 @@ def removal_in_progress(survey: Survey) -> Iterator[Match]:
     leaving = [one for one in survey.stores if one.store.state == "Offline"]
     if leaving and survey.have_checks_passed:
         evidence = survey.any_pd.curl("/pd/api/v1/stores/progress?action=removing")
-        fix = f"keep it running until PD lists it as Tombstone; {OR_CANCEL}"
-        yield Match(names_of(leaving), list_briefly(map(_describe, leaving)), evidence, fix, is_critical=False)
+        measured = list_briefly(_describe(one.name, one.store) for one in leaving)
+        yield Match(names_of(leaving), measured, evidence, KEEP_RUNNING, is_critical=False)
 
 
 def _find_obstacles(survey: Survey, store: SurveyedMember) -> Iterator[tuple[str, str]]:
@@ -43,14 +42,12 @@ def _find_obstacles(survey: Survey, store: SurveyedMember) -> Iterator[tuple[str
         yield f"each region needs {wanted} stores, and only {len(targets)} others are up", "add a store"
     if full := [one for one in targets if is_too_full_for_pd(survey, one.store)]:
         yield f"there is too little space on {list_briefly(names_of(full))}", "free or add disk space, or add a store"
-    limits = [store_limit(survey, one.store.store_id, "add-peer") for one in targets]
-    if (rate := min([store_limit(survey, store.store.store_id, "remove-peer"), *limits])) < MIN_STORE_LIMIT:
-        fix = f"{IF_UNINTENDED} {survey.act('set-store-limit', rate=DEFAULT_STORE_LIMIT)}"
-        yield f"a store limit allows only {rate:g} replicas a minute", fix
-    label = survey.settings.get("replication.isolation-level")
-    if label and len(places := {one.store.labels.get(label) for one in targets}) < wanted:
-        reason = f"each replica needs a different {label}, and the other stores cover only {len(places)}"
-        yield reason, f"add a store in another {label}"
+    matches = (
+        *find_unplaceable(survey),
+        *find_throttled_stores(survey, [store], "remove-peer"),
+        *find_throttled_stores(survey, targets, "add-peer"),
+    )
+    yield from ((match.measured, match.fix) for match in matches)
     rules = survey.pd_ctl("config placement-rules show")
     yield (
         "no setting, limit or full store explains it",
@@ -64,8 +61,22 @@ def removal_stalled(survey: Survey) -> Iterator[Match]:
     names = {name for cause in survey.check_causes if cause.name == OFFLINE for name in cause.members}
     for store in (one for one in survey.stores if one.name in names and one.store.replicas):
         reason, fix = next(_find_obstacles(survey, store))
-        measured = f"{_describe(store)}, but PD is not moving any: {reason}"
+        measured = f"{_describe(store.name, store.store)}, but PD is not moving any: {reason}"
         yield Match((store.name,), measured, survey.pd_ctl("operator show"), f"{fix}; {OR_CANCEL}")
 
 
-RULES = (removal_in_progress, removal_stalled)
+@rule(OFFLINE, "a TiFlash store is being removed", data=SAFE)
+def tiflash_removal(survey: Survey) -> Iterator[Match]:
+    for name, store in survey.tiflash.items():
+        if store.state == "Offline":
+            measured, fix = _describe(name, store), KEEP_RUNNING
+            if store.store_id in survey.stalled_store_ids:
+                measured += ", but PD is not moving any"
+                fix = (
+                    "add a TiFlash store, or ask the tables' owners to lower their replicas to the number of TiFlash "
+                    "stores that remain (ALTER TABLE ... SET TIFLASH REPLICA)"
+                )
+            yield Match((name,), measured, survey.pd_ctl(f"store {store.store_id}"), fix, is_critical=False)
+
+
+RULES = (removal_in_progress, removal_stalled, tiflash_removal)

@@ -1,4 +1,4 @@
-"""Rules for what keeps PD from replacing replicas, or from spreading them over failure domains.
+"""Rules for what keeps PD from replacing replicas.
 
 With placement rules, the default, PD runs its rule checker. That ignores the replica checker and all of its switches.
 `max-snapshot-count` and `max-pending-peer-count` are left out because no value of theirs stops repairs.
@@ -7,9 +7,10 @@ With placement rules, the default, PD runs its rule checker. That ignores the re
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
+from drillyard.health.causes.cause import join_names
 from drillyard.health.findings.pd_switches import (
     IF_UNINTENDED,
     PdSwitch,
@@ -18,9 +19,9 @@ from drillyard.health.findings.pd_switches import (
     find_paused_checkers,
     find_switched_off,
 )
-from drillyard.health.findings.rule import REDUCED_TOLERANCE, Match, list_briefly, names_of, rule
-from drillyard.health.findings.survey import StoreRecord, Survey
-from drillyard.model.observation import LOW_SPACE, SILENT_STATES
+from drillyard.health.findings.rule import MAX_LISTED, REDUCED_TOLERANCE, Match, list_briefly, names_of, rule
+from drillyard.health.findings.survey import StoreRecord, Survey, SurveyedMember
+from drillyard.model.observation import LOW_SPACE
 
 MIN_STORE_LIMIT, DEFAULT_STORE_LIMIT = 1, 15  # replicas per minute
 NO_REPAIRS = "PD does not replace lost replicas"
@@ -56,6 +57,13 @@ def checkers_in_use(survey: Survey) -> dict[str, str]:
 
 
 def find_repair_blockers(survey: Survey) -> Iterator[Match]:
+    if survey.is_recovering:
+        yield Match(
+            (),
+            f"an online unsafe recovery is running, and until it ends, {NO_REPAIRS}",
+            survey.pd_ctl("unsafe remove-failed-stores show"),
+            "wait until it finishes or times out",
+        )
     yield from find_switched_off(survey, GLOBAL_SWITCHES, "PD neither replaces lost replicas nor balances the stores")
     yield from find_switched_off(survey, REPAIR_SWITCHES, NO_REPAIRS)
     yield from find_paused_checkers(survey, checkers_in_use(survey))
@@ -89,19 +97,28 @@ def store_limit(survey: Survey, store_id: int, kind: str) -> float:
     return float(survey.setting_in_effect(f"{kind}-{store_id}", lasting))
 
 
-def _raise_limits_fix(survey: Survey) -> str:
-    is_temporary = any("-peer-" in name for name in survey.temporary_settings or {})
-    command = survey.act("set-store-limit", rate=DEFAULT_STORE_LIMIT)
-    return f"{IF_UNINTENDED} {command}" + (", and wait for the temporary limits to expire" if is_temporary else "")
+def find_throttled_stores(survey: Survey, stores: Sequence[SurveyedMember], kind: str) -> Iterator[Match]:
+    """The fix changes only these limits, because the others may have been tuned."""
+    limits = {one.name: store_limit(survey, one.store.store_id, kind) for one in stores}
+    if slow := [name for name, limit in limits.items() if limit < MIN_STORE_LIMIT]:
+        is_everywhere = len(slow) == len(limits) > 1
+        members = [{}] if is_everywhere else [{"member": name} for name in slow[:MAX_LISTED]]
+        commands = (survey.act("set-store-limit", rate=DEFAULT_STORE_LIMIT, kind=kind, **one) for one in members)
+        is_temporary = any(name.startswith(f"{kind}-") for name in survey.temporary_settings or {})
+        yield Match(
+            () if is_everywhere else tuple(slow),
+            f"{'each store' if is_everywhere else list_briefly(slow)} may {'gain' if kind == 'add-peer' else 'lose'} "
+            f"only {max(limits[name] for name in slow):g} replicas a minute",
+            survey.pd_ctl("store limit"),
+            f"{IF_UNINTENDED} {join_names(commands)}" + ", and wait for the temporary limits to expire" * is_temporary,
+            is_critical=is_everywhere and survey.short_regions > 0,
+        )
 
 
-@rule("repair-off", f"every store's limit is under {MIN_STORE_LIMIT} replica a minute", data=REDUCED_TOLERANCE)
+@rule("repair-off", f"a store's limit is under {MIN_STORE_LIMIT} replica a minute", data=REDUCED_TOLERANCE)
 def repair_throttled(survey: Survey) -> Iterator[Match]:
-    for kind, verb in (("add-peer", "gain"), ("remove-peer", "lose")):
-        limits = (store_limit(survey, one.store.store_id, kind) for one in survey.stores if one.is_up)
-        if (highest := max(limits, default=math.inf)) < MIN_STORE_LIMIT:
-            measured = f"no store may {verb} more than {highest:g} replicas a minute"
-            yield Match((), measured, survey.pd_ctl("store limit"), _raise_limits_fix(survey), survey.short_regions > 0)
+    for kind in ("add-peer", "remove-peer"):
+        yield from find_throttled_stores(survey, [one for one in survey.stores if one.is_up], kind)
 
 
 def is_too_full_for_pd(survey: Survey, store: StoreRecord) -> bool:
@@ -119,41 +136,4 @@ def space_ratio_lowered(survey: Survey) -> Iterator[Match]:
             yield replace(match, is_critical=survey.short_regions > 0)
 
 
-@rule(
-    "no-store-fits",
-    "the live stores cover fewer failure domains than the isolation level requires",
-    data=REDUCED_TOLERANCE,
-)
-def no_store_fits(survey: Survey) -> Iterator[Match]:
-    label, wanted = survey.settings.get("replication.isolation-level"), survey.settings.get("replication.max-replicas")
-    places = {one.store.labels.get(str(label)) for one in survey.stores if one.is_up}
-    is_short = survey.short_regions or any(one.store.state in SILENT_STATES for one in survey.stores)
-    if label and wanted and is_short and len(places) < wanted:
-        measured = f"each of the {wanted} replicas needs a different {label}, but the live stores cover {len(places)}"
-        yield Match((), measured, survey.pd_ctl("store"), f"bring back or add a store in another {label}")
-
-
-@rule("labels-ignored", "stores share a failure domain, and PD has no location labels", data=REDUCED_TOLERANCE)
-def labels_ignored(survey: Survey) -> Iterator[Match]:
-    stores = [one.store for one in survey.stores if one.store.state not in ("", "Tombstone")]
-    if survey.settings.get(setting := "replication.location-labels") != "" or not stores:
-        return
-    rules = survey.placement_rules
-    if any(rule.get("location_labels") for rule in rules) or sum("label_constraints" in rule for rule in rules) > 1:
-        return  # the placement rules spread the replicas
-    common = [label for label in stores[0].labels if all(label in store.labels for store in stores)]
-    domains = {label: len({store.labels[label] for store in stores}) for label in common}
-    widest_first = sorted((label for label in common if domains[label] > 1), key=lambda label: (domains[label], label))
-    replicas = survey.settings.get("replication.max-replicas", math.inf)
-    if shared := [label for label in widest_first if replicas <= domains[label] < len(stores)]:
-        yield Match(
-            (),
-            f"some stores share a {shared[0]}, and PD may place a majority of a region's replicas on them",
-            survey.pd_ctl("config show replication"),
-            "if these labels describe failure domains, from the widest to the narrowest: "
-            + survey.act("set", setting=setting, value=",".join(widest_first)),
-            is_critical=False,
-        )
-
-
-RULES = (repair_off, repair_postponed, repair_throttled, space_ratio_lowered, no_store_fits, labels_ignored)
+RULES = (repair_off, repair_postponed, repair_throttled, space_ratio_lowered)

@@ -15,6 +15,7 @@ from drillyard.health.findings import (
     hosts,
     network,
     overload,
+    placement,
     recent_restarts,
     region_sizes,
     removal,
@@ -30,7 +31,7 @@ from drillyard.health.restarts import RestartState
 RULES: tuple[Rule, ...] = tuple(
     rule
     for topic in (
-        *(hosts, removal, space, network, disks, repair, balance, region_sizes),
+        *(hosts, removal, space, network, disks, repair, placement, balance, region_sizes),
         *(overload, resources, differences, applications, recent_restarts, coverage),
     )
     for rule in topic.RULES

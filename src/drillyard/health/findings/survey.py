@@ -136,7 +136,10 @@ class Survey:
     settings: Mapping[str, Any] = field(default_factory=dict)  # PD's settings by dotted name
     temporary_settings: Mapping[str, TemporarySetting] | None = None
     denying_label_rules: tuple[str, ...] = ()  # IDs of the region label rules that forbid scheduling
-    is_balancing: bool | None = None  # PD has balanced lately; known only if the stores are uneven
+    is_recovering: bool = False  # an online unsafe recovery is running; known after a failed check
+    # What PD has lately done. This is read only if the stores are uneven, or a TiFlash store is being removed.
+    balancing: tuple[str, ...] = ("leader", "region")
+    stalled_store_ids: tuple[int, ...] = ()
     tiflash: Mapping[str, StoreRecord] = field(default_factory=dict)
     schedulers: Mapping[str, bool] | None = None  # name -> whether it is paused
     paused_checkers: tuple[str, ...] = ()

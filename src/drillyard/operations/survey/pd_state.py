@@ -61,11 +61,23 @@ async def add_pd_state(source: SurveySource, survey: Survey) -> Survey:
     checkers = (await or_none(_read_paused_checkers(source, survey), timeout_s) if settings else None) or ()
     is_merging = not is_merging_off(survey) and MERGE_CHECKER not in checkers
     small = 0 if is_merging else await or_none(source.count_regions("empty-region"))
-    is_uneven = any(find_uneven_stores(survey))
-    recent = await or_none(read_recent_operators(source.pd_get, source.now())) if is_uneven else None
-    return replace(
-        survey, paused_checkers=checkers, small_regions=small or 0, is_balancing=recent.is_balancing if recent else None
-    )
+    is_recovering = bool(survey.failed_check and await or_none(_is_recovering(source)))
+    survey = replace(survey, paused_checkers=checkers, small_regions=small or 0, is_recovering=is_recovering)
+    return await or_none(_add_recent_operators(source, survey)) or survey
+
+
+async def _add_recent_operators(source: SurveySource, survey: Survey) -> Survey:
+    leaving = [one.store_id for one in survey.tiflash.values() if one.state == "Offline" and one.replicas]
+    if not leaving and not any(find_uneven_stores(survey)):
+        return survey
+    recent = await read_recent_operators(source.pd_get, source.now())
+    stalled = tuple(store_id for store_id in leaving if not recent.is_emptying(store_id))
+    return replace(survey, balancing=tuple(filter(recent.is_balancing, survey.balancing)), stalled_store_ids=stalled)
+
+
+async def _is_recovering(source: SurveySource) -> bool:
+    stage = (await source.pd_get("/admin/unsafe/remove-failed-stores/show"))[-1]["info"].lower()
+    return not stage.startswith(("no on-going", "unsafe recovery finished", "unsafe recovery failed"))
 
 
 async def read_large_regions(source: SurveySource, survey: Survey) -> dict[int, int]:

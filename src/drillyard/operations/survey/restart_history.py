@@ -25,9 +25,10 @@ from drillyard.health.previous_runs import (
 from drillyard.model.member import DeployedMember
 from drillyard.operations.explain_failure import fetch_log_tails
 
-TIMEOUT_S = 3.0  # for all searches of one member's log
+TIMEOUT_S, PATIENT_TIMEOUT_S = 3.0, 20.0  # for all searches of one member's log; `watch` can afford to wait
 RETRY_AFTER_S = 300.0
 START_SLACK_S = 60.0  # between a process's start time and its first log line
+MAX_RECOVERY_S = 900.0  # PD lists the time at which a store had opened its data, which is after that line
 SHUTDOWN_S = 600.0  # how long before a run's last line its shutdown may have begun
 MAX_MARKERS, LAST_LINES = 1000, 100
 SAME_START_S = 2.0  # a start time that is derived from the host's uptime varies a little
@@ -43,7 +44,8 @@ class _Lookup:
 class RestartHistory:
     """Remembers the results between surveys, so that a log is searched once for each start of its member."""
 
-    def __init__(self) -> None:
+    def __init__(self, timeout_s: float = TIMEOUT_S) -> None:
+        self._timeout_s = timeout_s
         self._lookups: dict[str, _Lookup] = {}
 
     async def add_to(self, survey: Survey, cluster: ClusterAccess) -> Survey:
@@ -64,7 +66,7 @@ class RestartHistory:
         if not process.serves_its_log:
             return await _read_recorded_exit(cluster, process)
         try:
-            async with asyncio.timeout(TIMEOUT_S):
+            async with asyncio.timeout(self._timeout_s):
                 run = await search_previous_run(DiagnosticsClient(member.address, cluster.resolve_address), started_at)
         except (CallFailed, TimeoutError) as failure:
             why = failure.text if isinstance(failure, CallFailed) else "the search of its log timed out"
@@ -84,18 +86,19 @@ async def search_previous_run(client: DiagnosticsClient, started_at: float) -> P
 
     markers = await search_markers(started_at - RECENT_S, started_at + START_SLACK_S)
     starts = [entry for entry in markers.entries if is_start(entry.line)]
-    if not starts or starts[-1].at < started_at - START_SLACK_S:
+    if not starts or starts[-1].at < started_at - MAX_RECOVERY_S:
         return PreviousRun(RunEnding.UNKNOWN, "a search of its log does not find the start")
     last = await client.before(LAST_LINES, starts[-1].at_ms)
     if last.is_cut:
         return PreviousRun(RunEnding.UNKNOWN, "its log is too large to search")
-    if not last.entries:
+    # PD logs a line about its memory hook just before it announces its start.
+    if not (entries := [entry for entry in last.entries if "memory hook" not in entry.line]):
         return None
-    ended_at = last.entries[-1].at
+    ended_at = entries[-1].at
     if ended_at - SHUTDOWN_S < started_at - RECENT_S:
         markers = await search_markers(ended_at - SHUTDOWN_S, ended_at + 1)
     earlier_markers = [entry.line for entry in markers.entries if entry.at_ms < starts[-1].at_ms]
-    ending, detail = judge_ending(last.lines, earlier_markers)
+    ending, detail = judge_ending([entry.line for entry in entries], earlier_markers)
     return PreviousRun(ending, detail, ended_at, tuple(entry.at for entry in starts))
 
 
