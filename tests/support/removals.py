@@ -12,9 +12,12 @@ REGIONS = 24
 
 
 async def follow_a_removal(cluster):
+    seen = []
+
     async def diagnose():
         report = await verify(cluster)
         findings = await collect_findings(cluster, report.trouble)
+        seen[:] = report.trouble, findings
         return report.is_ready, next((one for one in findings if one.cause == "store-offline"), None)
 
     async def is_tolerated():
@@ -28,14 +31,14 @@ async def follow_a_removal(cluster):
 
     async def has_begun():
         now = next(one for one in await cluster.pd.stores() if one.store_id == store.store_id)
-        return now.region_count < store.region_count
+        return now.region_count <= store.region_count - 4  # PD keeps only the latest operator of each region
 
     limits = {"schedule.replica-schedule-limit": 1, "schedule.region-schedule-limit": 0}
     await cluster.pd.request("POST", "/config?ttlSecond=900", limits)
     await cluster.pd.remove_store(store.store_id)
-    await until_async(has_begun, "a replica has left the store", 60, 0.05)
+    await until_async(has_begun, "some replicas have left the store", 120, 0.05)
     await cluster.pd.request("POST", "/config?ttlSecond=900", {"schedule.replica-schedule-limit": 0})
-    warning = await until_async(is_tolerated, "verify passes just after a replica has moved", 60, 1)
+    warning = await until_async(is_tolerated, lambda: f"verify passes just after a replica has moved: {seen}", 60, 1)
     assert warning.severity == "warning"
 
     await asyncio.sleep(RECENT_S + 30)

@@ -98,4 +98,4 @@ def uneven(labels=({}, {}, {}, {}), counts=(300, 300, 300, 100), scores=None, up
         SurveyedMember(f"tikv{n}", store=StoreRecord(n + 1, "Up", own, count, 3 * count, score, score, uptime_s))
         for n, (own, count, score) in enumerate(zip(labels, counts, scores or counts, strict=True))
     )
-    return Survey((SurveyedMember("pd0", Role.PD), *stores), **{"balancing": ()} | more)
+    return Survey((SurveyedMember("pd0", Role.PD), *stores), **{"balancing": (), "schedulers": BALANCERS} | more)

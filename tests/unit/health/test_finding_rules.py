@@ -308,3 +308,9 @@ def test_a_store_is_not_replaced_if_a_placement_rule_may_leave_no_other_copy(vot
 def test_a_large_transaction_is_routine_under_tidb_unless_it_blocks_others(age_s, page, is_reported):
     surveyed = survey(page=page, transactions=(SurveyedTransaction(age_s, age_s + 15, True),), is_tidb=True)
     assert (("long-transaction",) in found(surveyed)) == is_reported
+
+
+def test_placement_rules_count_even_if_the_health_checks_did_not_read_them():
+    rules = ({"id": "scratch", "role": "voter", "count": 1},)
+    (finding,) = find_all(replace(host(rejected_store_id=99), placement_rules=rules))
+    assert "drillyard replace" not in finding.fix

@@ -166,6 +166,8 @@ def _describe_gap(stores: Iterable[tuple[float, int, int, str]], what: str) -> I
     f"the other's score and {MIN_COUNT_GAP} more leaders or replicas, and PD has stopped balancing",
 )
 def stores_uneven(survey: Survey) -> Iterator[Match]:
+    if not survey.schedulers:  # a new PD leader balances only once it has heard from the regions
+        return
     if gaps := [gap for kind, gap in find_uneven_stores(survey) if kind not in survey.balancing]:
         yield Match(
             (),
