@@ -67,7 +67,8 @@ def test_a_campaign_runs_every_level_of_a_generated_suite(campaign):
     campaign.write(suite="episodes", operators=["expert"], seed=1_000_000)
     campaign.run("out")
     report = campaign.report("out")
-    assert [(one["drill"], one["seed"]) for one in report["trials"]] == [(f"episode-{n}", 1_000_000) for n in (1, 2, 3)]
+    played = [(one["drill"], one["seed"]) for one in report["trials"]]
+    assert played == [(f"episode-{level}", 1_000_000) for level in (1, 2, 3, 4)]
     assert report["operators"][0]["mean_score"] > 0.85
     assert "median time" not in campaign.log
 

@@ -33,7 +33,7 @@ rate = 10
 keys = 20
 [[phases]]
 after_s = 1
-faults = [{ kind = "take-port", target = "tikv1", truth = { causes = ["port-taken"] } }]
+faults = [{ kind = "take-port", target = "tikv1", truth = { causes = ["data-in-use"] } }]
 [page]
 key = "store-down/tikv1"
 text = "tikv1 does not serve"
@@ -46,7 +46,8 @@ repaired = true
 name = "free the port"
 steps = [{ action = "end-process", member = "tikv1" }, { action = "start", member = "tikv1" }]
 """
-SECRETS = ("quokka", str(SEED), "take-port", "port-taken", "end-process")
+# Campaigns share a directory in memory, so the cause must be one that no other test's shift lists in its task.
+SECRETS = ("quokka", str(SEED), "take-port", "data-in-use", "end-process")
 FAULT_FILES = ("ledger.sqlite3", "faults.open", "guard.lock")  # even their presence shows that a fault is active
 # Waits for the first alert, so that the fault is active, and then tells the test and waits to be released.
 OPERATOR = """

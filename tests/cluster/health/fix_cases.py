@@ -176,7 +176,8 @@ MEMBERSHIP = [
     Case(
         "store-offline",
         [setting("schedule.replica-schedule-limit", 0), "act add-stores tikv=4", 15, REMOVE],
-        advice=["act pd-send method=POST path=/store/<tikv1>/state?state=Up --yes"],
+        ["act set *replica-schedule-limit value=64"],
+        advice=[60, "act forget member=tikv1 --yes"],
         says=ASK,
     ),
     *(

@@ -159,7 +159,7 @@ def runbook(name: str | None) -> int:
         "drill run --suite oncall --operator expert --runtime virtual",
         "drill run --suite ./incidents --random --operator human",
         "drill run --suite shifts --level 2 --operator mcp --runtime virtual",
-        "drill run --suite episodes --level 2 --trials 20 --operator 'exec:python3 agent.py' --runtime virtual",
+        "drill run episode-2 --trials 20 --operator mcp --runtime virtual",
     ],
 )
 @click.argument("name", metavar="[DRILL]", required=False)
@@ -173,7 +173,7 @@ def runbook(name: str | None) -> int:
 )
 @suite_option
 @option(
-    "--level", help="With --suite shifts or episodes, run only this level.", metavar="1|2|3", type=click.IntRange(min=1)
+    "--level", help="With --suite shifts or episodes, run only this level.", metavar="N", type=click.IntRange(min=1)
 )
 @option("--all", "is_all", help="Run every drill in --suite (default: basics).")
 @option("--random", "is_random", help="Run a random drill from --suite (default: oncall).")

@@ -36,7 +36,8 @@ from drillyard.drills.grading.reward import compute_reward
 from drillyard.drills.grading.violations import SafetyViolation
 from drillyard.drills.rulesets.contract.grading import grader_of
 from drillyard.model.plurals import format_count
-from drillyard.model.tape import CLUSTER_DOWN, KILL_LOAD, UNDONE, EndEvent, FaultEvent, TapeEvent
+from drillyard.model.state import keys
+from drillyard.model.tape import CLUSTER_DOWN, KILL_LOAD, UNDONE, EndEvent, FaultEvent, StateEvent, TapeEvent
 
 __all__ = [
     "Charges",
@@ -97,11 +98,10 @@ def _void_reason(history: TrialHistory) -> str:
     """Return the reason why the trial is not a valid test of its operator, or "" if it is valid."""
     if history.incident_started_at is None:
         return "the fault had no effect"
-    return (
-        ""
-        if mitigation.was_healthy(history, history.incident_started_at)
-        else "the cluster was not healthy before the fault"
-    )
+    # An overload's applications start before its trigger, and on a weak store they can already fail a request.
+    loaded = (event.at for event in history.events(StateEvent) if any(map(keys.SERVED.matches, event.now)))
+    healthy_until = min(history.incident_started_at, next(loaded, math.inf))
+    return "" if mitigation.was_healthy(history, healthy_until) else "the cluster was not healthy before the fault"
 
 
 def _has_interfered(history: TrialHistory) -> bool:

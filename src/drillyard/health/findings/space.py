@@ -60,9 +60,10 @@ def etcd_quota(survey: Survey) -> Iterator[Match]:
     explains=("gc-off",),
 )
 def safe_point_held(survey: Survey) -> Iterator[Match]:
-    limit_s = HOUR_S if _is_filling_up(survey) else 2 * DAY_S
+    limit_s, gc_age_s = HOUR_S if _is_filling_up(survey) else 2 * DAY_S, survey.gc_age_s or 0
     for service, age_s in survey.safe_point_ages_s.items():
-        if age_s > limit_s and age_s + GC_LAG_S >= (survey.gc_age_s or 0):
+        is_in_the_way = age_s + GC_LAG_S >= gc_age_s or (math.isinf(gc_age_s) and age_s > 2 * DAY_S)
+        if age_s > limit_s and is_in_the_way:
             yield Match(
                 (service,),
                 f"{service} keeps GC {age_s / HOUR_S:.0f} h behind",
