@@ -97,19 +97,22 @@ nav:
       - State keys: reference/state-keys.md
       - Runbook: reference/runbook.md
       - The emulator: reference/emulator.md
-  - Internals:
+  - Results:
       - Measured results: internals/results.md
-      - Real servers: internals/real-servers.md
+      - Drills on real servers: internals/real-servers.md
+      - Diagnosis by drill: internals/diagnosis-accuracy.md
       - Episode and shift results: internals/shifts.md
-      - Diagnosis accuracy: internals/diagnosis-accuracy.md
-      - Health checks: internals/health-checks.md
-      - Virtual time: internals/virtual-time.md
-      - Campaigns: internals/campaigns.md
+      - Client compatibility: internals/client-compatibility.md
       - PD compatibility: internals/pd-compatibility.md
       - TiKV gRPC methods: internals/tikv-methods.md
-      - Client compatibility: internals/client-compatibility.md
-      - Dependencies: internals/dependencies.md
-      - Why Structs: internals/structs.md
+  - Internals:
       - Architecture: architecture.md
+      - Health checks: internals/health-checks.md
+      - Runtimes, faults and load: internals/runtimes.md
+      - Virtual time: internals/virtual-time.md
+      - Trials and grading: internals/trials.md
+      - Campaigns: internals/campaigns.md
+      - Emulator design: internals/emulator-design.md
+      - Dependencies: internals/dependencies.md
       - Contributing: contributing.md
       - Changelog: changelog.md
