@@ -12,6 +12,7 @@ from drillyard.health.log_lines import FATAL, clean_excerpt, find_panic, parse_l
 # The servers evaluate these patterns too, so they must be valid in Go and in Rust.
 START_PATTERN = r"Welcome to (?:TiKV|Placement Driver)"
 SHUTDOWN_PATTERN = r"receive signal \d+, (?:stopping server|starting graceful)|(?:[Gg]ot|received) signal to exit"
+_START_PREAMBLE = re.compile("memory hook")
 _BEFORE_MESSAGE = re.compile(r"^(?:\[[^\]]*\] ){3}\[")
 
 
@@ -46,6 +47,11 @@ def judge_ending(last_lines: Sequence[str], markers: Sequence[str]) -> tuple[Run
     if fatal := next((line for line in lines if parse_log_level(line) in FATAL), None):
         return RunEnding.FATAL_ERROR, clean_excerpt(_BEFORE_MESSAGE.sub("", fatal))
     return RunEnding.ABRUPT, ""
+
+
+def is_start_preamble(line: str) -> bool:
+    """True for the line about its memory hook that PD logs just before it announces its start."""
+    return _START_PREAMBLE.search(line) is not None
 
 
 def is_start(line: str) -> bool:

@@ -20,6 +20,7 @@ from drillyard.health.previous_runs import (
     PreviousRun,
     RunEnding,
     is_start,
+    is_start_preamble,
     judge_ending,
 )
 from drillyard.model.member import DeployedMember
@@ -91,8 +92,7 @@ async def search_previous_run(client: DiagnosticsClient, started_at: float) -> P
     last = await client.before(LAST_LINES, starts[-1].at_ms)
     if last.is_cut:
         return PreviousRun(RunEnding.UNKNOWN, "its log is too large to search")
-    # PD logs a line about its memory hook just before it announces its start.
-    if not (entries := [entry for entry in last.entries if "memory hook" not in entry.line]):
+    if not (entries := [entry for entry in last.entries if not is_start_preamble(entry.line)]):
         return None
     ended_at = entries[-1].at
     if ended_at - SHUTDOWN_S < started_at - RECENT_S:
