@@ -17,7 +17,7 @@ try:
     import click
 
     from drillyard import __version__
-    from drillyard.cli.commands import COMMAND_GROUPS, COMMANDS, load_command
+    from drillyard.cli.commands import COMMAND_GROUPS, COMMANDS, SELF_TESTS, load_command
     from drillyard.cli.help_pages import DocumentedGroup, HelpSection, UnknownCommand
 except KeyboardInterrupt:  # Ctrl-C during the imports should not print a traceback
     raise SystemExit(130) from None
@@ -56,7 +56,10 @@ class LazyCommandGroup(DocumentedGroup):
     help="Start a TiKV cluster on one machine, inject faults, and run incident drills that grade the agent or person "
     "on call.\n\nA member is one PD or TiKV server, such as pd0 or tikv1. An operator is the agent, program or person "
     "that a drill tests. Add --help to any command for details.",
-    sections=lambda: [HelpSection("Exit codes", rows=EXIT_CODES)],
+    sections=lambda: [
+        HelpSection("Exit codes", rows=EXIT_CODES),
+        HelpSection("For contributors", f"The commands {' and '.join(SELF_TESTS)} test Drillyard's own emulator."),
+    ],
     examples=["up", "kill tikv1 --measure", "down --delete-data", "drill run store-lost --operator human"],
     no_args_is_help=True,
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 80, "show_default": True},

@@ -59,6 +59,14 @@ def test_commands_are_grouped_and_have_one_line_summaries():
         assert all(re.search(r"[^.]\.$", line) for line in lines), lines
 
 
+@pytest.mark.parametrize("name", ["sim", "conformance"])
+def test_self_tests_exist_but_are_only_mentioned_in_the_help(name):
+    listing, _, footnote = read_help("").partition("\nFor contributors:\n")
+    assert f"\n  {name} " not in listing
+    assert f" {name} " in footnote
+    assert name in COMMANDS
+
+
 def test_help_lists_every_exit_code():
     listed = re.findall(r"^  (\d+) ", read_help(""), re.MULTILINE)
     assert list(map(int, listed)) == [code for code in vars(exit_codes).values() if isinstance(code, int)]

@@ -55,15 +55,15 @@ COMMAND_GROUPS = {  # help heading -> command -> module
         "campaign": "campaigns",
         "openenv": "training",
     },
-    "Tools and self-tests": {
+    "Tools": {
         "render": "rendering",
         "prove": "clusters",
-        "sim": "simulation",
-        "conformance": "simulation",
         "version": "simulation",
     },
 }
-COMMANDS = {name: module for group in COMMAND_GROUPS.values() for name, module in group.items()}
+# These test the emulator itself, so the main help mentions them in a footnote instead of listing them.
+SELF_TESTS = {"sim": "simulation", "conformance": "simulation"}
+COMMANDS = {name: module for group in (*COMMAND_GROUPS.values(), SELF_TESTS) for name, module in group.items()}
 
 
 def load_command(name: str) -> click.Command:
