@@ -5,7 +5,7 @@ The page is built from tests/real/fidelity.toml, so generating it needs no real 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 
 from tools import fidelity_table
 from tools.fidelity_table import Difference, DifferenceKind, State, Table, strip_follower_prefix
@@ -51,12 +51,13 @@ def text() -> str:
     responses = sum(len(state.questions) for state in table.states)
     counts = (
         f"The test has {len(requests)} distinct requests. For {len(same)} of them, the two servers always respond "
-        f"identically. Many requests are sent more than once, so the test compares {responses:,} pairs of responses."
+        f"identically. Many requests are sent more than once, so the test compares {responses:,} pairs of responses. "
+        "`tests/real/fidelity.toml` lists them all."
     )
     parts = [INTRODUCTION, f"{counts}\n", "## Cluster states\n", _format_states(table.states)]
     parts += ["## Different responses\n", FIELD_NOTATION, _format_differences(different)]
     parts += ["## Not implemented\n", "The emulator rejects these requests as unknown paths or methods.\n"]
-    parts += [_format_differences(absent), "## Identical responses\n", _format_request_lists(same)]
+    parts += [_format_differences(absent)]
     return "\n".join(parts)
 
 
@@ -83,25 +84,6 @@ def _format_differences(differences: Iterable[Difference]) -> str:
         for (why, states, parts), requests in reasons.items()
     ]
     return "\n".join(["| Requests | States | Fields | Reason |", "| --- | --- | --- | --- |", *rows, ""])
-
-
-def _format_request_lists(requests: Iterable[str]) -> str:
-    by_kind: dict[str, list[str]] = {}
-    for request in requests:
-        by_kind.setdefault(_request_kind(request), []).append(request)
-    parts = []
-    for kind, found in sorted(by_kind.items()):
-        parts += [f"{HEADINGS[kind]}:\n", *(f"- {_format_code(request)}" for request in found), ""]
-    return "\n".join(parts)
-
-
-HEADINGS: Mapping[str, str] = {"GET": "HTTP GET requests", "change": "Other HTTP requests", "rpc": "gRPC requests"}
-
-
-def _request_kind(request: str) -> str:
-    words = request.split()
-    verb = words[1] if words[0] in fidelity_table.REQUEST_PREFIXES else words[0]
-    return verb if verb in ("GET", "rpc") else "change"
 
 
 def _format_code_list(values: Iterable[str]) -> str:

@@ -133,7 +133,7 @@ def render_markdown(report: ConformanceReport) -> str:
         "| --- | --- | --- | --- |",
     ]
     lines += [f"| {row.program} | {row.version} | {row.area} | {_format_result(row)} |" for row in report.rows]
-    lines += ["", *_detail_sections(report.rows)]
+    lines += ["", "`./yard conformance --json` lists the individual checks.", "", *_failure_sections(report.rows)]
     return "\n".join(lines).rstrip("\n") + "\n"
 
 
@@ -152,22 +152,13 @@ def _format_pass_count(row: ConformanceRow) -> str:
     return f"{passed} of {len(row.checks)}"
 
 
-def _detail_sections(rows: Iterable[ConformanceRow]) -> list[str]:
+def _failure_sections(rows: Iterable[ConformanceRow]) -> list[str]:
     lines = []
     for row in rows:
-        if not row.checks:
-            continue
-        lines += [f"## {row.program} {row.version}: {row.area}", ""]
-        passed = [f"`{check.name}`{_format_note(check)}" for check in row.checks if check.is_passed]
-        if passed:
-            lines += [f"Passed: {', '.join(passed)}.", ""]
-        lines += [f"- failed: `{check.name}`: {_shorten_error(check.why)}" for check in row.failed]
-        lines += [""] if row.failed else []
+        if row.failed:
+            failures = (f"- failed: `{check.name}`: {_shorten_error(check.why)}" for check in row.failed)
+            lines += [f"## {row.program} {row.version}: {row.area}", "", *failures, ""]
     return lines
-
-
-def _format_note(check: ConformanceCheck) -> str:
-    return f" ({check.note})" if check.note else ""
 
 
 def _shorten_error(why: str) -> str:

@@ -75,7 +75,7 @@ def test_markdown_has_every_row_and_the_date() -> None:
     assert "| client | 1.0 | txn | **failed**: 1 of 2 passed |" in page
     assert "| other |  | raw | not run: other is not on this machine |" in page
     assert "- failed: `get`: it said nothing" in page
-    assert "Passed: `put` (9 keys)." in page
+    assert "`put`" not in page
 
 
 @pytest.mark.parametrize(
