@@ -10,7 +10,7 @@ INTRODUCTION = """\
 # Faults
 
 This page lists the faults that you can inject with `drillyard fault add KIND TARGET`, or with `cluster.fault()` in
-Python. The target is usually a member: one PD or TiKV server. See [Inject faults](../guides/inject-faults.md) for a
+Python. The target is usually a member, such as `tikv1`. See [Inject faults](../guides/inject-faults.md) for a
 worked example. Durations and sizes accept [units](command-line.md#durations), as in `--delay-ms 0.2s` or
 `--left-mb 1GB`.
 
@@ -63,7 +63,7 @@ dropped |
 
 Except for slow disks, these mechanisms were tested on Linux with PD 8.1 and TiKV 8.1. They have not been tested on
 macOS, Docker Desktop or OrbStack, or with PingCAP's images or `python:3-alpine`. A drill can fail on real servers even
-if its faults are supported there; see [Real servers](../internals/real-servers.md).
+if its faults are supported there; see [Drills on real servers](../internals/real-servers.md).
 """
 
 
