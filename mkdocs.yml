@@ -87,6 +87,7 @@ nav:
       - Commands: reference/commands.md
       - JSON, exit codes and input: reference/command-line.md
       - Python API: reference/python-api.md
+      - Python types: reference/python-types.md
       - Session API: reference/session-api.md
       - Actions: reference/actions.md
       - Faults: reference/faults.md

@@ -1,7 +1,7 @@
-"""Generate docs/reference/python-api.md from the public API's signatures, docstrings and field comments.
+"""Generate the Python reference from the public API's signatures, docstrings and field comments.
 
-The names in `SECTIONS` are documented in full, after a hand-written example. Every other name that `drillyard` exports
-gets one table row.
+docs/reference/python-api.md documents the names in `SECTIONS` in full, each group after a hand-written example.
+docs/reference/python-types.md has the rest: the names in `DETAILED_TYPES` in full, and one table row for every other.
 """
 
 from __future__ import annotations
@@ -26,9 +26,20 @@ INTRODUCTION = """\
 Use the Python API to start clusters, inject faults and run drills from your own programs. In tests, the
 [pytest fixtures](../getting-started/test-your-application.md) start the cluster for you.
 
-Import everything from `drillyard`. Names that end in `_s` are in seconds, timestamps (`at`) are Unix time, and
-addresses are `host:port`. A `Duration` is a number of seconds or a string such as `"30s"`. A *member* is one PD or
-TiKV server, such as `pd0` or `tikv1`.
+Import everything from `drillyard`. Most programs need only the names below. [Python types](python-types.md) has the
+other result types, the errors and the tape events. The [glossary](../getting-started/concepts.md#glossary) explains
+the terms.
+"""
+CONVENTIONS = """\
+Names that end in `_s` are in seconds, timestamps (`at`) are Unix time, and addresses are `host:port`. A `Duration` is a
+number of seconds or a string such as `"30s"`.
+"""
+TYPES_INTRODUCTION = """\
+# Python types
+
+This page lists the types that the [Python API](python-api.md) returns or raises. Import them from `drillyard`.
+
+## Common results
 """
 START = """\
 ## Start a cluster
@@ -98,8 +109,7 @@ print(result.lost, result.wrong)  # prints: 0 0
 DRILLS = """\
 ## Run a drill
 
-A [drill](drills.md) is a scripted incident, and a *trial* is one run of it. The *operator* is the program or person
-that responds and is graded. The *tape* is the trial's JSON Lines log. Here the operator is an async function:
+`Yard.drill` runs one trial of a [drill](drills.md) and grades it. Here the operator is an async function:
 
 ```python
 import asyncio
@@ -156,7 +166,7 @@ ERRORS = """\
 
 Invalid input and requests that cannot be carried out raise an error, which states the problem and the fix. An unhealthy
 cluster is described in a report instead. However, `cluster` and `cluster_sync` raise `NotReady` if the
-new cluster does not become healthy.
+new cluster does not become healthy. [Error types](python-types.md#error-types) lists all errors.
 
 ```python
 import asyncio
@@ -170,7 +180,7 @@ except drillyard.DrillyardError as error:
 ```
 """
 OTHER_TYPES = """\
-## Result types
+## Other results
 
 You rarely need to create these types yourself. For field types and details, run `help(drillyard.NAME)`.
 """
@@ -183,21 +193,20 @@ the manual never mentioned are not kept.
 """
 SECTIONS = {
     START: ("cluster_sync", "cluster", "ClusterOptions", "Cluster", "SyncCluster"),
-    HEALTH: ("Report", "Problem", "ClusterFinding", "Cause", "MemberRow"),
-    FAULTS: ("InjectedFault", "ChaosLog", "ChaosFault", "LoadPlan", "SyncLoad", "LoadResult"),
-    DRILLS: ("Yard", "list_drills", "OperatorOptions", "OperatorSession", "ActionResult", "GradedTrial", "Grade"),
-    CAMPAIGNS: (
-        "load_campaign",
-        "read_tape",
-        "CampaignSummary",
-        "OperatorStats",
-        "CampaignTrial",
-        "OperatorComparison",
-        "ScoreComparison",
-    ),
-    TRAINING: ("Environment", "AsyncEnvironment", "Step", "ToolCall", "EpisodeTape"),
+    HEALTH: ("Report", "ClusterFinding"),
+    FAULTS: ("LoadPlan", "LoadResult"),
+    DRILLS: ("Yard", "list_drills", "OperatorOptions", "OperatorSession", "GradedTrial", "Grade"),
+    CAMPAIGNS: ("load_campaign", "read_tape", "CampaignSummary"),
+    TRAINING: ("Environment", "AsyncEnvironment", "Step"),
     ERRORS: ("DrillyardError",),
 }
+DETAILED_TYPES = (
+    *("Problem", "Cause", "MemberRow"),
+    *("InjectedFault", "ChaosLog", "ChaosFault", "SyncLoad"),
+    "ActionResult",
+    *("OperatorStats", "CampaignTrial", "OperatorComparison", "ScoreComparison"),
+    *("ToolCall", "EpisodeTape"),
+)
 MEMBER_ACTIONS = ("kill", "stop", "start", "restart", "pause", "resume")
 HIDDEN = {  # class -> attributes that are internal, or aliases kept for compatibility
     "ActionExecutor": {"hands"},
@@ -210,21 +219,39 @@ FIELD = re.compile(r"^(?P<above>(?:    #.*\n)*)    (?P<name>\w+): .*?(?:  # (?P<
 
 
 def text() -> str:
-    old_names = compat.old_names_of(drillyard.__all__)
-    remaining = {name: getattr(drillyard, name) for name in drillyard.__all__ if name not in old_names}
-    parts = [INTRODUCTION]
+    parts = [INTRODUCTION, _overview(), CONVENTIONS]
     for example, names in SECTIONS.items():
-        parts += [example, *(_render_entry(name, remaining.pop(name)) for name in names)]
+        parts += [example, *(_render_entry(name, getattr(drillyard, name)) for name in names)]
+    return "\n".join(parts)
+
+
+def _overview() -> str:
+    """Return a table of the main names, with links to their entries."""
+    lines, anchors = ["| Task | Names |", "| --- | --- |"], set()
+    for example, names in SECTIONS.items():
+        task, links = example.partition("\n")[0].removeprefix("## "), []
+        for name in names:
+            anchor = f"{name.lower()}_1" if name.lower() in anchors else name.lower()  # MkDocs numbers a repeat
+            anchors.add(anchor)
+            links.append(f"[`{name}`](#{anchor})")
+        lines.append(f"| [{task}](#{task.lower().replace(' ', '-')}) | {', '.join(links)} |")
+    return "\n".join(lines) + "\n"
+
+
+def types_text() -> str:
+    elsewhere = {*compat.old_names_of(drillyard.__all__), *(name for names in SECTIONS.values() for name in names)}
+    remaining = {name: getattr(drillyard, name) for name in drillyard.__all__ if name not in elsewhere}
+    parts = [TYPES_INTRODUCTION, *(_render_entry(name, remaining.pop(name)) for name in DETAILED_TYPES)]
     classes = {one for one in remaining.values() if inspect.isclass(one)}
     errors = {one for one in classes if issubclass(one, Exception)}
     events = set(EVENTS.values())
     error_rows = [
         (f"`{error.__name__}`", _code_list(b.__name__ for b in error.__bases__), _summary(error)) for error in errors
     ]
-    parts += ["### Error types\n", _table(("Error", "Base class", "Meaning"), error_rows)]
+    parts += ["## Error types\n", _table(("Error", "Base class", "Meaning"), error_rows)]
     parts += [OTHER_TYPES, _type_table(classes - errors - events)]
     parts += [
-        "### Tape events\n\nThese subclasses of `TapeEvent` are in `drillyard.model.tape`.\n",
+        "## Tape events\n\nThese subclasses of `TapeEvent` are in `drillyard.model.tape`.\n",
         _type_table(events),
     ]
     parts += [OLD_NAMES, _old_name_table()]

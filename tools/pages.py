@@ -35,6 +35,7 @@ PAGES: Mapping[str, tuple[str, Callable[[], str]]] = {
     "reference/causes.md": ("src/drillyard/health/causes and tools/causes_page.py", causes_page.text),
     "reference/findings.md": ("src/drillyard/health/findings and tools/findings_page.py", findings_page.text),
     "reference/python-api.md": ("src/drillyard/api and the records it returns", api_page.text),
+    "reference/python-types.md": ("src/drillyard/api and the records it returns", api_page.types_text),
     "reference/faults.md": ("tools/faults_page.py and src/drillyard/faults", faults_page.text),
     "reference/state-keys.md": ("src/drillyard/model/state/keys.py", state_keys_page.text),
     "internals/pd-compatibility.md": ("tests/real/fidelity.toml", fidelity_page.text),

@@ -79,8 +79,8 @@ def test_a_pattern_is_shown_as_its_alternatives(pattern: str, expected: list[str
     assert causes_page.split_alternatives(pattern) == expected
 
 
-def test_the_api_page_lists_every_public_name() -> None:
-    page = (DOCS / "reference/python-api.md").read_text()
+def test_the_api_pages_list_every_public_name() -> None:
+    page = "".join((DOCS / f"reference/python-{name}.md").read_text() for name in ("api", "types"))
     listed = set(re.findall(r"^(?:### |\| `)(\w+)", page, re.MULTILINE))
     assert {*api.__all__, *drillyard.__all__} - listed == {"DEFAULT_NAME"}
 
