@@ -102,7 +102,6 @@ nav:
       - Measured results: internals/results.md
       - Drills on real servers: internals/real-servers.md
       - Diagnosis by drill: internals/diagnosis-accuracy.md
-      - Episode and shift results: internals/shifts.md
       - Client compatibility: internals/client-compatibility.md
       - PD compatibility: internals/pd-compatibility.md
       - TiKV gRPC methods: internals/tikv-methods.md

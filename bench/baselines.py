@@ -1,4 +1,4 @@
-"""Measure the built-in operators' pass rates and mean scores on the `oncall` suite, for the table in the README."""
+"""Measure the built-in operators' pass rates and mean scores on the `oncall` suite, for the manual."""
 
 from __future__ import annotations
 

@@ -22,7 +22,8 @@ PER_LEVEL = 5
 EPISODE = Figure("episode-cpu", "CPU time of an episode with `expert`", "s", 10.0)
 RESET = Figure("episode-reset", "CPU time of its reset", "s", 2.0)
 MEMORY = Figure("episode-memory", "peak memory (RSS) of its process", "MB", 120.0)
-FIGURES = (EPISODE, RESET, MEMORY)
+RATE = Figure("episode-rate", "episodes with `expert`, one at a time", "/h", is_rate=True)
+FIGURES = (EPISODE, RESET, MEMORY, RATE)
 LEVELS = [name for name, level in SUITE.levels.items() if level != OVERLOAD_LEVEL]  # overloads have another budget
 
 
@@ -35,8 +36,9 @@ def measure(results: Results) -> None:
                     results.add(figure, value)
 
 
-def _play(name: str, seed: int) -> tuple[float, float, float]:
+def _play(name: str, seed: int) -> tuple[float, float, float, float]:
     preload_modules()
+    started_at = time.monotonic()
     began, first_seen = time.process_time(), dict[str, float]()
 
     def on_event(event: TapeEvent) -> None:
@@ -47,4 +49,5 @@ def _play(name: str, seed: int) -> tuple[float, float, float]:
     if trial.grade.score is None:
         raise BenchFailed(f"{name} is void with seed {seed}")
     peak_bytes = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
-    return time.process_time() - began, first_seen["ready"] - began, peak_bytes / 1e6
+    per_hour = 3600 / (time.monotonic() - started_at)
+    return time.process_time() - began, first_seen["ready"] - began, peak_bytes / 1e6, per_hour

@@ -1,7 +1,7 @@
 """Save and load benchmark results in bench/results, from which the documentation's tables are generated.
 
-Each benchmark has one JSON file, which also records the commit, date and machine. A failed benchmark saves its error
-along with the samples collected so far. A run with no samples leaves the existing file unchanged.
+Each benchmark has one JSON file, which also records the commit, suite versions, date and machine. A failed benchmark
+saves its error along with the samples collected so far. A run with no samples leaves the existing file unchanged.
 """
 
 from __future__ import annotations
@@ -19,10 +19,11 @@ from typing import Any
 import psutil
 
 from bench.figures import Results
+from drillyard.drills import catalogue
 
 ROOT = Path(__file__).resolve().parents[1]
 DIRECTORY = ROOT / "bench" / "results"
-# The docs list a commit for each of these.
+# The docs list a commit for each of these, except for `release`, whose results are not published.
 RUN_SEPARATELY = ("run", "attached", "baselines", "campaigns", "drills", "environment", "episodes", "release")
 
 
@@ -31,6 +32,7 @@ def build_document(bench: str, results: Results, took_s: float, failure: str) ->
         "bench": bench,
         "command": f"./yard bench {bench}",
         "commit": current_commit(),
+        "suites": dict(catalogue.VERSIONS),
         "date": datetime.now(UTC).strftime("%Y-%m-%d %H:%M UTC"),
         "machine": describe_machine(),
         "took_s": round(took_s, 1),

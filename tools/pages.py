@@ -13,6 +13,7 @@ from tools import (
     api_page,
     causes_page,
     commands_page,
+    fact_blocks,
     faults_page,
     fidelity_page,
     findings_page,
@@ -24,7 +25,6 @@ from tools import (
 from tools.real_servers import page as real_servers_page
 from tools.runbook import pages as runbook_pages
 from tools.runbook.steps import GENERATED
-from tools.shifts import page as shifts_page
 
 ROOT = Path(__file__).resolve().parents[1]
 DOCS = ROOT / "docs"
@@ -40,13 +40,14 @@ PAGES: Mapping[str, tuple[str, Callable[[], str]]] = {
     "reference/state-keys.md": ("src/drillyard/model/state/keys.py", state_keys_page.text),
     "internals/pd-compatibility.md": ("tests/real/fidelity.toml", fidelity_page.text),
 }
+PAGES_WITH_FACTS = (ROOT / "README.md", DOCS / "internals/results.md", DOCS / "reference/drills.md")
 
 
 def generate_all() -> dict[Path, str]:
     """Return the up-to-date content of every generated file, keyed by path."""
     whole = {DOCS / name: NOTE.format(source=source) + text() for name, (source, text) in PAGES.items()}
-    endings = runbook_pages.endings() | {"internals/real-servers.md": real_servers_page.text()}
-    endings["internals/shifts.md"] = shifts_page.text()
+    comparison = real_servers_page.format_comparison()
+    endings = runbook_pages.endings() | {"internals/real-servers.md": comparison.trials}
     whole |= {DOCS / name: _replace_ending(DOCS / name, text) for name, text in endings.items()}
     monitoring = {ROOT / path: text for path, text in monitoring_files.files().items()}
     package = ROOT / "src" / "drillyard"
@@ -54,7 +55,11 @@ def generate_all() -> dict[Path, str]:
         package / "__init__.pyi": stubs.package_stub(),
         package / "api/action_methods.pyi": stubs.action_methods_stub(),
     }
-    return whole | typed | performance_page.pages() | monitoring
+    whole |= performance_page.pages()
+    blocks = fact_blocks.build_blocks(comparison)
+    for path in PAGES_WITH_FACTS:
+        whole[path] = fact_blocks.update_blocks(whole.get(path) or path.read_text(encoding="utf-8"), blocks)
+    return whole | typed | monitoring
 
 
 def _replace_ending(page: Path, generated: str) -> str:

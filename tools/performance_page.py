@@ -27,13 +27,13 @@ from bench import (
     environment,
     episodes,
     etcd_comparison,
-    process_regressions,
     saved_results,
     throughput,
     trials,
 )
 from bench.figures import format_target, format_value
 from bench.load import Client
+from tools.fact_blocks import describe_versions
 from tools.plot import Line, Panel, Point, render_svg
 
 ROOT = Path(__file__).resolve().parents[1]
@@ -67,11 +67,10 @@ TABLES: Mapping[str, tuple[str, ...]] = {
     "large": SCANS_AND_TRANSACTIONS,
     "pure": SIMULATION,
     "virtual": tuple(figure.key for figure in trials.FIGURES),
-    "campaigns": tuple(figure.key for figure in campaigns.FIGURES),
+    "campaigns": tuple(figure.key for figure in campaigns.FIGURES if figure != campaigns.RELATIVE_RATE),
     "environment": tuple(figure.key for figure in environment.FIGURES),
     "episodes": tuple(figure.key for figure in episodes.FIGURES),
-    "release": tuple(figure.key for figure in process_regressions.FIGURES),
-    "attached": tuple(figure.key for figure in attached.FIGURES),
+    "attached": tuple(figure.key for figure in attached.FIGURES if figure not in attached.RELEASE_LOAD),
     "peers": tuple(
         figure.key
         for table in (
@@ -88,10 +87,17 @@ OMITTED_FROM_SWEEPS = ("idle-longest-lag", "lost-longest-lag", "regions-pss")
 HEADLINES = {  # figure key -> label in the README
     "up": "Start a six-member cluster and check its health",
     "reset": "Reset the cluster between two tests",
-    "store-lost": "Recover after a region's leader is killed",
-    "peer-put": "Write throughput on one region, relative to a three-node etcd",
-    "peer-put-spread": "Write throughput on 16 regions, relative to etcd",
-    "pss-idle": "Proportional memory (PSS) of the largest idle member",
+    "campaign-rate": "Graded trials of a built-in operator, two at a time",
+    "episode-rate": "Generated training episodes, one at a time",
+    "episode-cpu": "CPU time of a generated episode",
+    "episode-memory": "Peak memory of a generated episode",
+}
+SUITE_OF_BENCH = {"baselines": "oncall", "campaigns": "basics", "episodes": "episodes"}
+# The suite versions of saved results that have no `suites` field, by commit. Delete a line when its result is replaced.
+UNRECORDED_VERSIONS = {
+    "620a5c83": {"oncall": 7},
+    "90ea9b56": {"basics": 2},
+    "669cf01b": {"episodes": 1},
 }
 
 
@@ -157,7 +163,14 @@ def _format_provenance(bench: str, results: SavedResults) -> str:
     days = sorted(result["date"].partition(" ")[0] for result in results.values())
     when = days[0] if days[0] == days[-1] else f"{days[0]} to {days[-1]}"
     commits = ", ".join(sorted({f"`{result['commit']}`" for result in results.values()}))
-    return f"Measured on {when} on {' and '.join(sorted(machines))}, at commit {commits}."
+    suite = f", on {_describe_suite(bench, results[bench])}" if bench in SUITE_OF_BENCH else ""
+    return f"Measured on {when} on {' and '.join(sorted(machines))}, at commit {commits}{suite}."
+
+
+def _describe_suite(bench: str, result: Row) -> str:
+    suite = SUITE_OF_BENCH[bench]
+    version = (result.get("suites") or UNRECORDED_VERSIONS.get(result["commit"], {})).get(suite)
+    return describe_versions({suite: version}) if version else f"an unrecorded version of `{suite}`"
 
 
 def _describe_machine(machine: Row) -> str:
@@ -188,9 +201,14 @@ def _bold_if_missed(text: str, row: Row) -> str:
 
 
 def _format_headlines(_: str, results: SavedResults) -> str:
-    rows = {row["key"]: row for row in _all_rows(results)}
-    lines = [f"| {what} | {format_value(rows[key]['median'], rows[key]['unit'])} |" for key, what in HEADLINES.items()]
-    return "\n".join(["| Measurement | Median |", "| --- | ---: |", *lines])
+    rows = {row["key"]: (bench, row) for bench, result in results.items() for row in result["figures"]}
+    lines = ["| Measurement | Median |", "| --- | ---: |"]
+    for key, what in HEADLINES.items():
+        if key in rows:
+            bench, row = rows[key]
+            suite = f", on {_describe_suite(bench, results[bench])}" if bench in SUITE_OF_BENCH else ""
+            lines.append(f"| {what}{suite} | {format_value(row['median'], row['unit'])} |")
+    return "\n".join(lines)
 
 
 def _format_baselines(_: str, results: SavedResults) -> str:

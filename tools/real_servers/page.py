@@ -1,10 +1,11 @@
-"""Generate the results in docs/internals/real-servers.md from the recorded trials."""
+"""Generate the comparison with real servers from the recorded trials, for the manual and the README."""
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from statistics import median
+from typing import NamedTuple
 
 from drillyard.drills import catalogue
 from drillyard.model.plurals import format_count
@@ -32,24 +33,53 @@ def format_versions(trials: Iterable[Record]) -> str:
     return f"`{SUITE}` {' and '.join(f'v{version}' for version in sorted({one.suite_version for one in trials}))}"
 
 
-def text() -> str:
-    recorded, parts = records.read_current(), []
+class Comparison(NamedTuple):
+    """The Markdown for each place that reports the comparison."""
+
+    summary: str  # results.md
+    trials: str  # real-servers.md
+    drills_headline: str  # README.md
+    findings_headline: str  # README.md
+
+
+def format_comparison() -> Comparison:
+    recorded = records.read_current()
+    summary, trials, drills, findings = (list[str]() for _ in Comparison._fields)
     virtual = [record for record in recorded if record.runtime == plan.VIRTUAL.runtime]
     for servers, runtime in sorted({(one.servers, one.runtime) for one in recorded if one.servers != EMULATED}):
         real = [record for record in recorded if (record.servers, record.runtime) == (servers, runtime)]
-        parts += [f"## {servers} on the `{runtime}` runtime", _format_provenance(real)]
-        parts += ["### Agreement", *_format_agreement(virtual, real), "### Ranking", *_format_ranking(virtual, real)]
-        parts += ["### Findings during incidents", *_format_findings(virtual, real)]
-        parts += [
-            "### Findings on a healthy cluster",
-            _format_healthy(healthy.read_runs(records.FILE).get((servers, runtime))),
-        ]
+        title = f"{servers} on the `{runtime}` runtime"
+        sections = {  # each yields its totals, and then its tables
+            "Agreement": _format_agreement(virtual, real),
+            "Ranking": _format_ranking(virtual, real),
+            "Findings during incidents": _format_findings(virtual, real),
+        }
+        items = []
+        trials.append(f"## {title}")
+        for heading, (totals, *tables) in sections.items():
+            items.append(f"- {heading}: {totals}")
+            trials += [f"### {heading}", *(tables or [NOT_MEASURED])]
+        healthy_run = healthy.read_runs(records.FILE).get((servers, runtime))
+        items.append(f"- Findings on a healthy cluster: {_format_healthy(healthy_run)}")
+        summary += [f"**{title}.** {_format_provenance(real)}", "\n".join(items)]
+        agrees = judge_agreement(virtual, real)
+        drills.append(
+            f"Of the {len(catalogue.names(SUITE))} `{SUITE}` drills, {len(agrees)} have been run with {title} "
+            f"({format_versions(real)}). In {sum(agrees.values())} of them, the solution passed and a wrong repair "
+            "failed, as on the emulator."
+        )
+        if surveyed := [record for record in real if record.diagnosis]:
+            named = sum(record.diagnosis == Outcome.CAUSE and bool(record.findings) for record in surveyed)
+            findings.append(
+                f"On real servers ({servers}), a read-only attachment named the true cause in only {named} of "
+                f"{len(surveyed)} incidents."
+            )
     refusals = ((_link(name), plan.explain_refusal(name, plan.REAL_SERVERS)) for name in catalogue.names(SUITE))
-    parts += [
+    trials += [
         "## Drills that refuse real servers",
         format_table(["Drill", "Reason"], (row for row in refusals if row[1])),
     ]
-    return "\n\n".join(parts) + "\n"
+    return Comparison("\n\n".join(summary), "\n\n".join(trials) + "\n", " ".join(drills), " ".join(findings))
 
 
 def _link(drill: str) -> str:
@@ -57,11 +87,16 @@ def _link(drill: str) -> str:
 
 
 def _format_provenance(real: Sequence[Record]) -> str:
+    is_current = all(record.suite_version == catalogue.VERSIONS[SUITE] for record in real)
+    outdated = (
+        f" **The current suite is v{catalogue.VERSIONS[SUITE]}.** Trials of drills that have changed are left out."
+    )
     days = " to ".join(sorted({min(record.date for record in real), max(record.date for record in real)}))
     return (
         f"{len(real)} trials of {format_versions(real)} were recorded ({days}), at a median load average of "
         f"{median(record.load_average for record in real):.1f}, which includes the cluster itself. "
         f"Void attempts that were repeated: {sum(record.attempts - 1 for record in real)}."
+        + ("" if is_current else outdated)
     )
 
 
@@ -100,9 +135,9 @@ def _format_ranking(virtual: Sequence[Record], real: Sequence[Record]) -> Iterat
         f"({same / len(pairs):.0%}). "
         f"The rank correlation of the scores is **{'undefined' if correlation is None else f'{correlation:.2f}'}**. "
         f"Where two operators differ by at least {CLEAR_DIFFERENCE} on a drill on virtual time, the same one is ahead "
-        f"on real servers in {same_order} of {compared} cases. "
-        "Each cell shows the score on virtual time, and then on real servers."
+        f"on real servers in {same_order} of {compared} cases."
     )
+    yield "Each cell shows the score on virtual time, and then on real servers."
     cells = {trial: f"{left:.2f} / {right:.2f}" for trial, (left, right) in scores.items()}
     rows = ([_link(drill), *(cells.get((drill, play), NOT_RUN) for play in plan.RANKING)] for drill in drills)
     yield format_table(["Drill", "`expert`", "One minute late", "Three minutes late"], rows)

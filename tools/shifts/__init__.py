@@ -1,1 +1,1 @@
-"""Measures the built-in operators on shifts and episodes, and generates the tables of docs/internals/shifts.md."""
+"""Measures the built-in operators on shifts and episodes, and generates their tables in docs/internals/results.md."""

@@ -1,4 +1,4 @@
-"""The tables of docs/internals/shifts.md."""
+"""The tables of episodes and shifts in docs/internals/results.md."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def text() -> str:
         _model_trials(found),
         _resources(found),
     )
-    return "\n".join(line for table in tables for line in (*table, ""))
+    return "\n\n".join(filter(None, ("\n".join(table) for table in tables)))
 
 
 def _mean(found: Sequence[Record]) -> str:
@@ -39,7 +39,8 @@ def _mean(found: Sequence[Record]) -> str:
 
 def _scores(found: Sequence[Record], suite: str) -> Iterator[str]:
     drills = catalogue.names(suite)
-    yield f"## Scores on `{suite}` v{catalogue.VERSIONS[suite]}\n"
+    hashes = {drill: catalogue.hash_of(drill) for drill in drills}
+    yield f"### Scores on `{suite}` v{catalogue.VERSIONS[suite]}\n"
     if not any(one.drill in drills for one in found):
         yield "Not measured yet."
         return
@@ -49,29 +50,32 @@ def _scores(found: Sequence[Record], suite: str) -> Iterator[str]:
     for name, label in OPERATORS.items():
         if own := [one for one in found if one.operator == name and one.drill in drills]:
             means = " | ".join(_mean([one for one in own if one.drill == drill]) for drill in drills)
-            yield f"| {label} | {means} | {sum(one.score is None for one in own)} |"
+            note = "" if all(one.generator == hashes[one.drill] for one in own) else ", on earlier versions"
+            yield f"| {label}{note} | {means} | {sum(one.score is None for one in own)} |"
 
 
 def _filtering() -> Iterator[str]:
     rejected = sum(REJECTED.values())
     total = rejected + len(KEPT)
-    yield "## The combinations of level 4\n"
+    yield "### The combinations of level 4\n"
     yield f"Of {total} combinations, {rejected} ({rejected / total:.0%}) were rejected.\n"
     yield "| Reason | Combinations |\n| --- | ---: |"
     yield from (f"| {reason[0].upper()}{reason[1:]} | {count} |" for reason, count in REJECTED.items())
 
 
 def _model_trials(found: Sequence[Record]) -> Iterator[str]:
-    yield "## The model's trials\n"
+    if not (imperfect := [one for one in found if one.operator == MODEL and one.score != 1]):
+        return
+    yield "### Trials in which the model lost points\n"
     yield "| Drill | Seed | Score | Events, with the failed ones in bold | Harm |\n| --- | ---: | ---: | --- | ---: |"
-    for one in (one for one in found if one.operator == MODEL):
+    for one in imperfect:
         events = ", ".join(f"**`{name}`**" if name in one.failed_events else f"`{name}`" for name in one.events)
         score = "void" if one.score is None else f"{one.score:.2f}"
         yield f"| `{one.drill}` | {one.seed} | {score} | {events} | {one.harms} |"
 
 
 def _resources(found: Sequence[Record]) -> Iterator[str]:
-    yield "## CPU time and memory with `expert`\n"
+    yield "### CPU time and memory with `expert`\n"
     yield "| Drill | Median CPU | Most CPU | Most memory |\n| --- | ---: | ---: | ---: |"
     for drill in (overloads.DRILL, *catalogue.names("shifts")):
         if own := [one for one in found if (one.operator, one.drill) == ("expert", drill)]:

@@ -14,6 +14,7 @@ import pytest
 import bench
 from bench import attached, saved_results, trials, virtual_costs
 from bench.figures import Figure
+from drillyard.drills import catalogue
 from tools import performance_page, plot
 from tools.performance_page import BLOCK, PAGE, PLOT_SPECS, README, TABLES, update_blocks
 from tools.plot import Line, Panel, Point
@@ -50,6 +51,20 @@ def test_a_missing_measurement_gets_a_note_instead_of_a_row() -> None:
     generated = update_blocks(text, {"start": RESULT | {"missing": {"client-go": "Go is missing"}}})
     assert generated.count("\n| ") == 3  # header, separator, one row
     assert "Not measured: client-go, because Go is missing." in generated
+
+
+@pytest.mark.parametrize(
+    ("recorded", "label"),
+    [
+        ({"suites": catalogue.VERSIONS}, f"on `oncall` v{catalogue.VERSIONS['oncall']}."),
+        ({"suites": {"oncall": 1}}, "on `oncall` v1 (**older than the current"),
+        ({}, "on an unrecorded version of `oncall`."),
+    ],
+)
+def test_a_result_names_its_suite_version(recorded: dict[str, Any], label: str) -> None:
+    assert label in update_blocks(
+        "<!-- measured: machine baselines -->\n<!-- end -->", {"baselines": RESULT | recorded}
+    )
 
 
 def test_a_sweep_has_one_column_per_size() -> None:
@@ -120,7 +135,7 @@ def test_a_plot_has_labelled_axes_and_a_point_for_each_median() -> None:
     assert len(list(root.iter(f"{tag}circle"))) == 6
 
 
-@pytest.mark.parametrize("separate_bench", ["", *saved_results.RUN_SEPARATELY])
+@pytest.mark.parametrize("separate_bench", ["", *sorted(set(saved_results.RUN_SEPARATELY) - {"release"})])
 def test_results_reported_together_share_one_commit_and_machine(separate_bench: str) -> None:
     assert f"<!-- measured: {f'machine {separate_bench}'.strip()} -->" in PAGE.read_text()
     results = [
