@@ -8,6 +8,7 @@ importing the RPC library takes a quarter of a second.
 from __future__ import annotations
 
 import asyncio
+import copy
 from collections.abc import AsyncIterator, Collection
 from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 from dataclasses import dataclass, field, replace
@@ -98,6 +99,7 @@ class ClusterAccess:
         self.home = scope.home
         self._connection = connection or _Connection()
         self._is_backstage = False
+        self._retries_pd_requests = True
 
     async def __aenter__(self) -> ClusterAccess:
         return self
@@ -109,11 +111,17 @@ class ClusterAccess:
         """Return a copy that shares this connection but reports no progress."""
         return ClusterAccess(replace(self.scope, listener=NullListener()), self.name, self._connection)
 
+    def without_pd_retries(self) -> ClusterAccess:
+        """Return a copy that shares this connection, and whose PD client fails instead of waiting for an election."""
+        impatient = copy.copy(self)
+        impatient._retries_pd_requests = False
+        return impatient
+
     def backstage(self) -> ClusterAccess:
         """Return a copy that shares this connection and sees the cluster as it is, even during a trial."""
-        copy = ClusterAccess(self.scope, self.name, self._connection)
-        copy._is_backstage = True
-        return copy
+        backstage = ClusterAccess(self.scope, self.name, self._connection)
+        backstage._is_backstage = True
+        return backstage
 
     @property
     def has_operator_view(self) -> bool:
@@ -343,7 +351,7 @@ class ClusterAccess:
     def pd(self) -> PdApi:
         """A client for PD's HTTP API that uses whichever PD members are running."""
         from drillyard.clients.pd_api import PdApi
-        from drillyard.clients.pd_requests import PdLeaderTransport, RunningPds
+        from drillyard.clients.pd_requests import RETRY_TIMEOUT_S, PdLeaderTransport, RunningPds
 
         async def list_running_pds() -> RunningPds:
             deployment = await self.refresh()
@@ -353,9 +361,11 @@ class ClusterAccess:
             joined = sum(not member.is_held_back for member in pds)
             return RunningPds(addresses, self._http_client, can_elect=2 * len(addresses) > joined)
 
-        return PdApi(
-            PdLeaderTransport(list_running_pds, self.clock, check_change=self.require_action_permission), self.clock
+        patience_s = RETRY_TIMEOUT_S if self._retries_pd_requests else 0.0
+        transport = PdLeaderTransport(
+            list_running_pds, self.clock, patience_s, check_change=self.require_action_permission
         )
+        return PdApi(transport, self.clock)
 
     async def request_etcd(self, method: str, body: object, member: str | None = None) -> dict[str, Any]:
         """Send a request to the etcd embedded in `member`, by default the first running PD member.

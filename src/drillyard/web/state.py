@@ -123,6 +123,7 @@ def build_state(known: DashboardData) -> State:
         "is_large": known.is_large,
         "trial": None if known.trial is None else asdict(known.trial) | {"may_answer": known.may_answer},
         "causes": known.causes,
+        "pd_error": _find_pd_error(seen),
         "head": _build_headline(known, status, main),
         "is_surveyed": known.findings is not None,
         "findings": [
@@ -136,6 +137,12 @@ def build_state(known: DashboardData) -> State:
         "events": sorted(_build_timeline_events(known, seen.at), key=lambda event: event["at"]),
         "load": [[round(one.at, 1), one.operations, one.failed, one.p50_ms, one.p99_ms] for one in known.load],
     }
+
+
+def _find_pd_error(seen: Observation) -> str:
+    """Return why the health checks could not read from PD, which a view shows while its own read is waiting."""
+    reading = seen.cluster_reading(Probes.STORES)
+    return shorten(reading.failure.text) if reading is not None and reading.failure is not None else ""
 
 
 # ---- headline ----

@@ -57,6 +57,7 @@ function applyUpdate(sections) {
   }
   if (sections.result) scrollTo(0, 0)
   Object.assign(state, sections)
+  for (const { store_id, name } of sections.members ?? []) if (store_id) storeNames.set(store_id, name)
   ui.isConnected = true
   render()
 }

@@ -10,7 +10,7 @@ from typing import Any
 from drillyard.access import ClusterAccess
 from drillyard.actions.executor import ActionExecutor
 from drillyard.actions.oversized import shorten
-from drillyard.actions.requests import Outcome
+from drillyard.actions.requests import Outcome, Policy
 from drillyard.actions.table import action_named
 from drillyard.errors import DrillyardError, Misuse
 from drillyard.inputs.records import convert
@@ -21,6 +21,7 @@ from drillyard.web.views.pd_tables import PdTables
 # About how many requests an action makes to PD. Each also rediscovers the members of an attached cluster.
 _PD_REQUESTS, _DISCOVERY_REQUESTS = {"pd-get": 3, "config": 1, "schedulers": 4, "pd-members": 6, "etcd-status": 2}, 6
 _PD_PATHS = ("/operators", "/gc/safepoint", "/stores/limit", "/config/rules")
+ACTION_TIMEOUT_S = 15.0  # a read that hangs occupies one of the browser's few connections
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,12 +34,15 @@ class _Query:
 
 
 class ViewReader:
-    """Views read through `cluster`, whose member list the health checks keep up to date."""
+    """Views read through `cluster`, whose member list the health checks keep up to date.
+
+    A failed request to PD is not retried, because the view shows the error and reads again by itself.
+    """
 
     def __init__(self, cluster: ClusterAccess, executor: ActionExecutor, is_large: Callable[[], bool]) -> None:
-        self._executor = executor
-        self._cluster = cluster
-        self._pd = PdTables(cluster, is_large)
+        self._executor = ActionExecutor(executor.cluster.without_pd_retries(), Policy.LOOK)
+        self._cluster = cluster.without_pd_retries()
+        self._pd = PdTables(self._cluster, is_large)
         self._logs = logs.LogReader(cluster)
         self._scrape_lock = asyncio.Lock()  # a view asks for many charts of the same members at once
 
@@ -50,7 +54,10 @@ class ViewReader:
             if action_named(name).changes:
                 raise Misuse(f"{name} changes the cluster", "send it to `act`")
             await self._pd.wait_for_budget(_PD_REQUESTS.get(name, 0) + _DISCOVERY_REQUESTS)
-            result = await self._executor.call(name, arguments)
+            async with asyncio.timeout(ACTION_TIMEOUT_S):
+                result = await self._executor.call(name, arguments)
+        except TimeoutError:
+            return {"error": f"no response within {ACTION_TIMEOUT_S:g} s"}
         except DrillyardError as error:
             return {"error": shorten(error.problem)}
         if result.outcome is not Outcome.DONE:
