@@ -6,7 +6,7 @@ const VIEWS = new Map(Object.entries({
   metrics: metricsView, logs: logsView, settings: settingsView, notices: noticesView, events: eventsView,
 }))
 const HEALTH_LABELS = { good: 'healthy', wait: 'checks pass', warn: 'degraded', bad: 'failing' }
-const ui = { spanS: 300, pointedAt: null, isConnected: true, notice: '', focus: '' }
+const ui = { renderedAt: 0, isConnected: true, notice: '', focus: '' }
 
 const viewTitle = (title, ...tools) => el('div', { class: 'titled' }, el('h1', { tabindex: -1 }, title), tools,
   !isLive() && button('Refresh', refreshReads))
@@ -35,6 +35,7 @@ const waitingPage = () => el('main', { class: 'result' }, el('h1', null, state.p
   state.practice && soft('This takes a few seconds, and up to a minute for some drills.'))
 
 function render() {
+  ui.renderedAt = now()
   const isLost = !ui.isConnected && (state.practice || !state.result)
   patch(document.getElementById('app'), el('div', { id: 'app' }, appBar(),
     isLost && el('p', { class: 'callout warn', role: 'alert' }, 'Disconnected, so this is the last known state. If the command has exited, run it again and open the new URL.'),
@@ -70,7 +71,8 @@ source.onerror = () => {
   render()
 }
 addEventListener('hashchange', () => {
-  Object.assign(ui, { focus: 'h1', pointedAt: null })
+  ui.focus = 'h1'
+  Object.assign(timeAxis, { pointedAt: null, drag: null })
   render()
   scrollTo(0, 0)
 })

@@ -1,7 +1,8 @@
 // Builds elements, and updates the page in place so that focus, scroll positions and half-made clicks survive.
 // To prevent HTML injection, create all elements with `el`, which inserts data only as text nodes and attributes.
 
-const HANDLERS = ['onclick', 'oninput', 'onchange', 'onsubmit', 'onclose', 'onload', 'onpointermove', 'onpointerleave']
+const HANDLERS = ['onclick', 'ondblclick', 'oninput', 'onchange', 'onsubmit', 'onclose', 'onload',
+  'onpointerdown', 'onpointermove', 'onpointerup', 'onpointercancel', 'onpointerleave']
 
 function el(name, attributes, ...children) {
   const element = ['svg', 'path'].includes(name)

@@ -31,6 +31,7 @@ class _Query:
     label: str = ""  # a metric's labels, or the lowest log level
     path: str = ""
     last_s: float = 300.0
+    since: float | None = None  # a Unix time, instead of `last_s`
 
 
 class ViewReader:
@@ -85,5 +86,6 @@ class ViewReader:
                 del members[MAX_SCRAPED_MEMBERS:]
                 async with self._scrape_lock:
                     await scrape_unrecorded(cluster, members)
-                return await metrics.read_metric(cluster, members, query.text, query.label, query.last_s)
+                last_s = query.last_s if query.since is None else cluster.clock.now() - query.since
+                return await metrics.read_metric(cluster, members, query.text, query.label, last_s)
         raise Misuse(f"unknown view {name!r:.60}")

@@ -11,7 +11,7 @@ function memberView(name) {
   const peers = [name, ...memberNames(member.role).filter(other => other !== name).slice(0, 4)]
   const openLogs = () => { logSearch.members = name }
   return [
-    viewTitle([name, ' ', mark(member.state, memberTone(member))]),
+    viewTitle([name, ' ', mark(member.state, memberTone(member))], metricTools()),
     soft([`${member.kind} ${formatLabel(member.role)} ${member.version}`, member.addresses.client, memberSummary(member)].filter(Boolean).join(' · ')),
     state.may_act && panel('Actions', null, buttons(false), buttons(true)),
     el('div', { class: 'charts low' }, KEY_CHARTS[member.role].slice(0, 3).map(one => metricChart(one, peers))),

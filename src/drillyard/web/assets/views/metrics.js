@@ -1,7 +1,7 @@
 // Any metric over time, with one line per member, and a first page of the metrics that matter most.
 
 const MAX_CHART_MEMBERS = 8
-const metricSearch = { text: '', name: '', label: '', members: '' }
+const metricSearch = { text: '', name: '', label: '', members: '', statistic: 'value' }
 const STORE_REQUEST_CHARTS = [
   { title: 'Store requests', name: 'tikv_grpc_msg_duration_seconds', part: 'rate' },
   { title: 'Store errors', name: 'tikv_grpc_msg_fail_total', part: 'rate' },
@@ -24,19 +24,26 @@ const KEY_CHARTS = {
   ],
 }
 
-const readMetric = ({ name, label = '' }, members) => read('view:metric', { text: name, label, members, last_s: Number(ui.spanS) }, 10)
+function readMetric({ name, label = '' }, members) {
+  const { zoom, spanS } = timeAxis
+  return read('view:metric', { text: name, label, members, ...zoom ? { since: zoom.start } : { last_s: spanS } }, 10)
+}
 
-// `part` is "value" for a gauge or a histogram's mean, and "rate" for a counter or a histogram's count.
+const metricTools = () => [tabs(metricSearch, 'statistic', { value: 'Mean', p99: 'p99' }, 'Latency statistic'), timeRange()]
+
+// `part` is "value" for a gauge or a histogram's mean or p99, and "rate" for a counter or a histogram's count.
 function metricChart(metric, members) {
   const { title, name, part = 'value', unit = '' } = metric
   const { data, error } = readMetric(metric, members)
   const isHistogram = ['histogram', 'summary'].includes(data?.kind)
+  const drawn = part === 'value' && data?.kind === 'histogram' ? metricSearch.statistic : part
   const hasUnit = pattern => pattern.test(name) && !(isHistogram && part === 'rate')
   const format = hasUnit(/_bytes/) ? formatBytes : hasUnit(/(?<!micro|time)_sec(ond)?s$/) ? seconds => formatMs(1000 * seconds) : formatNumber
-  const lines = data?.lines.map(line => ({ name: line.name, colour: colourOf(line.name), points: line[part] ?? [] })) ?? []
+  const lines = data?.lines.map(line => ({ name: line.name, colour: colourOf(line.name), points: line[drawn] ?? [] })) ?? []
   if (new Set(lines.map(line => line.colour)).size < lines.length) lines.forEach(line => { line.colour = undefined })
-  const empty = error ?? (data ? 'No samples yet. Metrics are read every 10 s.' : 'Loading…')
-  return chart(title, part === 'rate' ? 'per second' : isHistogram ? 'mean' : unit, lines, { format, empty })
+  const empty = error ?? (data ? 'No samples in this time range. Metrics are read every 10 s.' : 'Loading…')
+  const measure = { rate: 'per second', p99: 'p99' }[drawn] ?? (isHistogram ? 'mean' : unit)
+  return chart(title, measure, lines, { format, empty, gapS: data?.gap_s ?? 0 })
 }
 
 // A member keeps its colour on every chart, as long as there are enough colours.
@@ -54,7 +61,7 @@ function metricsView() {
   const members = [...chartedMembers('tikv'), ...chartedMembers('pd')]
   const choose = name => () => Object.assign(metricSearch, { name, label: '', text: '' })
   return [
-    viewTitle('Metrics', timeRange()),
+    viewTitle('Metrics', metricTools()),
     toolbar(searchInput(metricSearch, 'text', 'Search all metrics'), searchInput(metricSearch, 'members', 'Only these members'),
       metricSearch.name && button('Back to key metrics', choose('')),
       members.length < state.members.length && el('span', { class: 'soft' }, `${members.length} of ${state.members.length} members`)),

@@ -5,7 +5,7 @@ const MAX_CLOCK_LEAD_S = 30
 const CHECK_MARKS = { holds: ['passed', 'good'], violated: ['failed', 'bad'], unknown: ['unknown', 'warn'] }
 
 const overviewView = () => [
-  viewTitle('Overview', timeRange()), headline(state.head), clientCharts(),
+  viewTitle('Overview', hasWorkload() ? timeRange() : metricTools()), headline(state.head), clientCharts(),
   panel('Members', actionButton('rolling-restart', {}, { label: 'Restart all in turn' }), memberList(), isLive() && clockWarning(), state.tolerates.map(line => soft(withCode(line.replace(/^tolerates/, 'The cluster tolerates'))))),
   findingsPanel(),
   panel('Health checks', null, table('health checks', state.gates, [
@@ -23,11 +23,13 @@ function headline(head) {
       actionButton(action, { member }, { label: `${formatLabel(action)} ${member}` }))))
 }
 
+const hasWorkload = () => state.trial || state.load.some(([at]) => at > visibleRange().start)
+
 // Without a workload of Drillyard's own, the stores' metrics show what the real clients experience.
 function clientCharts() {
   const line = (name, column, colour) => ({ name, colour: `var(--${colour})`, points: state.load.map(row => [row[0], row[column]]) })
   const stores = memberNames('tikv').slice(0, MAX_CHART_MEMBERS)
-  if (!state.trial && !state.load.some(([at]) => at > now() - ui.spanS)) {
+  if (!hasWorkload()) {
     return el('div', null, el('div', { class: 'charts' }, STORE_REQUEST_CHARTS.map(one => metricChart(one, stores))),
       soft(`Measured by ${stores.length} of ${formatCount(memberNames('tikv').length, 'store')}, including the health checks' own requests.`))
   }
