@@ -276,7 +276,8 @@ def _suggest_repairs(picture: ClusterStatus, members: Sequence[str]) -> list[Sta
 def _summarise_last_incident(known: DashboardData) -> State | None:
     """Summarise the most recent incident, or return None if there has been none.
 
-    Overlapping incidents are merged. The text comes from the earliest incident with a known cause.
+    Overlapping incidents are merged, and `symptoms` has each one's own times. `text` names the earliest incident with a
+    known cause or, if there is none, the longest.
     """
     overlapping: list[DiagnosedIncident] = []
     for incident in sorted(known.episodes, key=lambda one: one.incident.last, reverse=True):
@@ -285,12 +286,17 @@ def _summarise_last_incident(known: DashboardData) -> State | None:
         overlapping.append(incident)
     if not overlapping:
         return None
-    overlapping.sort(key=lambda one: (one.cause is None, one.incident.first))
+    overlapping.sort(key=lambda one: one.incident.first)
+    longest = max(overlapping, key=lambda one: one.incident.last - one.incident.first)
     begins = min(incident.incident.first for incident in overlapping)
     ends = max(incident.incident.last for incident in overlapping)
     cost = _measure_impact(known, begins, ends)
     return {
-        "text": overlapping[0].text,
+        "text": next((one for one in overlapping if one.cause is not None), longest).text,
+        "symptoms": [
+            {"text": one.text, "at": round(one.incident.first, 3), "end": round(one.incident.last, 3)}
+            for one in overlapping
+        ],
         "at": round(begins, 3),
         "end": round(ends, 3),
         "cost": _describe_impact(known, cost),

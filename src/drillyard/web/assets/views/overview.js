@@ -1,6 +1,7 @@
 // The first view: what clients experience, what is wrong, and the members.
 
 const MAX_MEMBER_CARDS = 12
+const MAX_SYMPTOMS = 4
 const MAX_CLOCK_LEAD_S = 30
 const CHECK_MARKS = { holds: ['passed', 'good'], violated: ['failed', 'bad'], unknown: ['unknown', 'warn'] }
 
@@ -18,9 +19,18 @@ function headline(head) {
   return el('section', { class: `head ${head.tone}`, 'aria-label': 'Health' }, el('h2', { 'aria-live': 'polite' }, withCode(head.title)),
     facts([['impact', head.cost], ['data', head.data], ['fix', head.fix], ['also', head.others?.slice(0, 3).join('; ')],
       ['background', !state.trial && head.meaning?.join(' ')],
-      ['last incident', last && `${last.text}, at ${formatTime(last.at)}, for ${formatDuration(last.end - last.at)}. ${last.cost}`]]),
+      ['last incident', last && lastIncident(last)]]),
     head.offers?.length > 0 && toolbar(head.offers.slice(0, 6).map(({ action, member }) =>
       actionButton(action, { member }, { label: `${formatLabel(action)} ${member}` }))))
+}
+
+// Each symptom has its own duration. Of too many, the longest are shown.
+function lastIncident({ at, end, cost, symptoms }) {
+  const longest = [...symptoms].sort((one, other) => (other.end - other.at) - (one.end - one.at)).slice(0, MAX_SYMPTOMS)
+  const line = one => el('li', null, `${formatTime(one.at)}, for ${formatDuration(one.end - one.at)}: `, withCode(one.text))
+  return [`From ${formatTime(at)} to ${formatTime(end)} (${formatDuration(end - at)}). ${cost}`,
+    el('ul', { class: 'plain' }, symptoms.filter(one => longest.includes(one)).map(line),
+      symptoms.length > MAX_SYMPTOMS && el('li', null, el('a', { href: '#events' }, `and ${symptoms.length - MAX_SYMPTOMS} more`)))]
 }
 
 const hasWorkload = () => state.trial || state.load.some(([at]) => at > visibleRange().start)
