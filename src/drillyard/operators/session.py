@@ -120,6 +120,8 @@ class OperatorSession:
     transcript: TranscriptWriter = field(default_factory=TranscriptWriter)
     is_abandoned: bool = False  # a person has given up, so the trial ends without waiting for its outcome
     clock: Callable[[], float] = lambda: 0.0  # returns the seconds since the trial began
+    # If set, only the health watcher's incidents about these members become alerts, as in the guided drill.
+    alerting_members: Collection[str] | None = field(default=None, init=False)
     # How long each action waits for its turn, unless `serve` has taken that over.
     call_delay_s: float = field(default=0.0, init=False)
     is_dismissed: bool = field(default=False, init=False)  # on virtual time, the client may make no more calls

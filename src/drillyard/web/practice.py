@@ -137,7 +137,8 @@ class Practice:
 
         async def operate(session: OperatorSession) -> None:
             if self._status["is_guided"]:
-                session.record(HintEvent(text="The step-by-step guide was shown."))
+                # On a busy machine, slow probes would raise alerts that the guide cannot explain.
+                session.alerting_members = {name for cause in loaded.expected.truth for name in cause.subjects}
             self._session, self._monitor = session, asyncio.create_task(self._show_cluster())
             try:
                 await human.operate(session)
@@ -163,7 +164,9 @@ class Practice:
                 await asyncio.sleep(RETRY_S)
 
     async def _monitor_cluster(self) -> None:
-        dashboard = DashboardSession(self._yard.home, self._name, may_act=True, feed=self._feed)
+        dashboard = DashboardSession(
+            self._yard.home, self._name, may_act=True, feed=self._feed, is_guided=self._status["is_guided"]
+        )
         async with self._yard.cluster(self._name).executor() as own:
             executor = TrialExecutor(own.cluster, lambda: self._session, dashboard.add_action)
             self._backend.controls = controls_for(dashboard, executor)

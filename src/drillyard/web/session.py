@@ -51,7 +51,10 @@ class DashboardSession:
     The session also acts as the cluster observer's listener, so it receives member and health check events.
     """
 
-    def __init__(self, home: Path | None, name: str, *, may_act: bool, feed: StateFeed | None = None) -> None:
+    def __init__(
+        self, home: Path | None, name: str, *, may_act: bool, feed: StateFeed | None = None, is_guided: bool = False
+    ) -> None:
+        self._is_guided = is_guided
         self._cluster = OperationContext.for_home(home, self).open_cluster(name)
         self._name = name
         self._data = DashboardData(name, console.program_name(), may_act=may_act, findings=None)
@@ -178,6 +181,8 @@ class DashboardSession:
     def _record_incident(self, event: IncidentEvent) -> None:
         incident = event.incident
         key = incident.key, incident.first
+        if self._is_guided and not incident.finding.is_certain and key not in self._episodes:
+            return  # a busy machine can cause any symptom but a member that has stopped
         before = self._episodes.get(key, DiagnosedIncident(incident))
         is_open = event.change is IncidentChange.OPENED
         self._episodes[key] = replace(before, incident=replace(incident, is_open=is_open))

@@ -23,6 +23,9 @@ class AlertSender:
         An incident that closes before then is dropped. A busy host can cause such spurious incidents, and the
         operator might otherwise resolve one and exit before the real fault is injected.
         """
+        wanted = self._session.alerting_members
+        if wanted is not None and not any(member in wanted for member in incident.members):
+            return
         if self._held is None or incident.key in self._session.open_incidents:
             await self.send(incident)
         elif incident.event == OPENED:

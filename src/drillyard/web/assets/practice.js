@@ -39,7 +39,7 @@ function resultPage({ report, error, tape }) {
   const { practice } = state
   const waiting = ui.isConnected ? 'Grading…' : 'The grade is in the terminal that ran the drill.'
   return el('main', { class: 'result' },
-    viewTitle('The drill is over', practice?.drills && [
+    viewTitle(practice?.is_guided ? 'The guided drill is over' : 'The drill is over', practice?.drills && [
       button('Try again', () => submit('practice', 'again')), button('Next drill', () => submit('practice', 'next'), { class: 'main' })]),
     el('p', { class: 'bad', role: 'alert' }, error ?? answer.error), practice?.drills && drillChooser(practice),
     report ? reportFrame(report) : !error && soft(waiting), tape && soft('Tape: ', el('code', null, tape)))
