@@ -58,6 +58,8 @@ class PublicTrialStatus:
     answers: dict[str, str] = field(default_factory=dict)  # subject -> cause; "" is the whole cluster
     closing: str = ""
     shift_began_at: float | None = None  # set only in a trial of fixed length, whose clock the operator can see
+    ends_after_done: bool = False  # set only in a trial of fixed length that the operator can end sooner
+    asks_for_diagnosis: bool = True
 
 
 def build_trial_status(history: TrialHistory, task: str, ready_at: float) -> PublicTrialStatus:
@@ -79,8 +81,9 @@ def build_trial_status(history: TrialHistory, task: str, ready_at: float) -> Pub
     status = PublicTrialStatus(
         task, tuple(tickets.values()), paged_at, due_at, dict(answers), claim.closing if claim else ""
     )
-    if trial_rules_for(history.criteria).has_fixed_length:
-        return replace(status, shift_began_at=ready_at, due_at=ready_at + history.limits.restore_s)
+    if (rules := trial_rules_for(history.criteria)).has_fixed_length:
+        due_at = ready_at + history.limits.restore_s
+        return replace(status, shift_began_at=ready_at, due_at=due_at, ends_after_done=rules.ends_after_done)
     return status
 
 
@@ -93,7 +96,9 @@ def _countdown_seconds(history: TrialHistory, paged: float) -> float:
     return max(0.0, limit_s - step_s * (used_s // step_s + 1)) if step_s else 0.0
 
 
-async def publish_trial_status(directory: Path, tape: LiveTape, task: str, now: float) -> None:
+async def publish_trial_status(
+    directory: Path, tape: LiveTape, task: str, now: float, *, asks_for_diagnosis: bool
+) -> None:
     """Keep the trial's status file up to date until cancelled. `now` is the current Unix time."""
     ready_at, draft = now - tape.now(), directory / f".{FILE}"
     notice, published = build_trial_status(tape.recorder.history, task, ready_at), 0
@@ -103,7 +108,8 @@ async def publish_trial_status(directory: Path, tape: LiveTape, task: str, now: 
 
     while True:
         with suppress(OSError):  # the operator may have removed the cluster or filled the disk
-            draft.write_text(json.dumps(asdict(notice)), encoding="utf-8")
+            fields = asdict(replace(notice, asks_for_diagnosis=asks_for_diagnosis))
+            draft.write_text(json.dumps(fields), encoding="utf-8")
             draft.replace(directory / FILE)
         await tape.wait_until(has_changed)
         published = _count_public_events(tape.recorder.history)

@@ -1,4 +1,4 @@
-// The side panel of a shift or an episode: its clock, the pages with the newest first, and the diagnosis form.
+// The side panel of a shift or an episode: its clock, the pages with the newest first, and the forms for answers.
 
 function shiftPanel(trial) {
   const clock = at => formatClock(Math.max(0, at - trial.shift_began_at))
@@ -13,11 +13,18 @@ function shiftPanel(trial) {
       el('div', { class: 'pages', 'aria-live': 'polite', tabindex: 0 },
         !trial.tickets.length && soft('Read the rules, but change nothing until the first page.'),
         [...trial.tickets].sort((one, other) => other.is_open - one.is_open || other.at - one.at).map(page))),
-    el('section', null, isOpen && shiftDiagnosisForm(trial), el('p', { class: 'bad', role: 'alert' }, answer.error),
+    el('section', null, isOpen && trial.asks_for_diagnosis && shiftDiagnosisForm(trial), isOpen && trial.ends_after_done && readyForm(trial),
+      trial.closing && el('p', { class: 'callout', role: 'status' }, 'Checking whether your repair holds. This can take a few minutes. Your report then appears here.'),
+      el('p', { class: 'bad', role: 'alert' }, answer.error),
       el('details', null, el('summary', null, 'The rules'), el('pre', { class: 'block' }, trial.task)),
       isOpen && state.practice && el('details', null, el('summary', null, 'Leave early'),
         soft('Events that are not over count as failed.'), button('End the trial', () => submit('practice', 'give-up')))))
 }
+
+const readyForm = trial => el('div', null, el('h3', null, 'When you have finished'),
+  el('small', null, trial.asks_for_diagnosis ? 'Submit your diagnoses first, because you cannot answer afterwards.'
+    : withCode(`No diagnosis is needed. To see or change a job, run \`${state.program} act --name ${state.deployment}\` with \`cron\`, \`job\` or \`edit-job\`.`)),
+  toolbar(button('The repair is ready', () => submit('answer', 'done'), { class: !trial.asks_for_diagnosis && 'main' })))
 
 function shiftDiagnosisForm(trial) {
   const onsubmit = event => {

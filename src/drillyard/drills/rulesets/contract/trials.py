@@ -60,6 +60,7 @@ class TrialRules(ABC):
     state_interval_s: float  # between two readings of the cluster state
     # The trial's own schedule sets its time limit, `limits.restore_s`, which counts from the start of its clock.
     has_fixed_length = False
+    ends_after_done = False  # despite its fixed length, the operator can bring its end forward with `done`
     call_delay_s = 0.0  # on virtual time, how long each call waits for its turn; 0 for the usual
     needs_emulated_stores = ""  # the reason, if it does
 
@@ -78,6 +79,10 @@ class TrialRules(ABC):
     @abstractmethod
     def create_solver(self, drill: Drill, tape: LiveTape) -> Solver:
         """Return the reference solution, for a harness that checks its own set-up with it."""
+
+    def asks_for_diagnosis(self, drill: Drill) -> bool:
+        """Return whether the task asks for a diagnosis. The answer must not depend on the seed."""
+        return True
 
     def required_actions(self, drill: Drill) -> frozenset[str]:
         """Return the actions that a runtime must support for the drill."""

@@ -11,6 +11,7 @@ from drillyard.drills.rulesets.episode.task import episode_task_text
 from drillyard.drills.rulesets.shift.drill import Shift
 from drillyard.drills.rulesets.shift.jobs.plan import JobPlan
 from drillyard.drills.rulesets.shift.trials import ShiftRules, ShiftScenario
+from drillyard.drills.spec.drill import Drill
 from drillyard.operators.session import SessionTerms
 
 DECIDE_EVERY_S = 2.5
@@ -37,6 +38,11 @@ class EpisodeScenario(ShiftScenario):
 class EpisodeRules(ShiftRules):
     scenario = EpisodeScenario
     harness_defaults = HarnessDefaults(max_messages=400, agent_timeout_s=3600, gives_partial_credit=True)
+    ends_after_done = True
+
+    def asks_for_diagnosis(self, drill: Drill) -> bool:
+        assert isinstance(drill, Shift)
+        return not drill.may_overload
 
     def describe_task(self, shift: Shift, terms: SessionTerms) -> str:
         return episode_task_text(shift, calls=terms.calls, is_virtual=terms.is_virtual)
