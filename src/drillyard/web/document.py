@@ -12,6 +12,7 @@ from drillyard.html import chart
 from drillyard.html.markup import Html, el, page
 from drillyard.operators.session import describe_actions_and_causes
 from drillyard.web.cause_groups import CAUSE_GROUPS
+from drillyard.web.runbook_site import links_by_cause
 
 ASSETS_DIR = Path(__file__).with_name("assets")
 # An action that predicts a cost is styled as dangerous, unless it only changes something that can be changed back.
@@ -46,4 +47,4 @@ def _build_catalogue() -> dict[str, Any]:
     for action in found["actions"]:
         action["about"] = " ".join(helps[action["name"]].split())
         action["is_dangerous"] = action["may_need_consent"] and action["name"] not in _ROUTINE_ACTIONS
-    return found | {"cause_groups": CAUSE_GROUPS}
+    return found | {"cause_groups": CAUSE_GROUPS, "runbook_links": links_by_cause()}

@@ -4,6 +4,7 @@ GET  .              the HTML document
 GET  state          the dashboard state as JSON
 GET  events         the state as server-sent events: all sections at first, then only the changed sections
 GET  logs/MEMBER    a member's last log lines, each with its highlight class
+GET  runbook/PAGE   a page of the runbook as HTML, or its index if PAGE is empty
 POST predict        predict an action's impact: {"name": "restart", "arguments": {"member": "tikv1"}}
 POST act            run an action if the policy allows it; same body as `predict`, plus "reason" and "consent"
 POST answer         submit a human operator's answer in a trial:
@@ -43,6 +44,7 @@ from drillyard.inputs.limits import MAX_REQUEST_BYTES, BadInput, InputTooLarge
 from drillyard.inputs.records import convert
 from drillyard.operators.human import REQUESTS
 from drillyard.system.http_server import DRAIN_TIMEOUT_S
+from drillyard.web.runbook_site import render_runbook_page
 from drillyard.web.state import State
 
 _LOOPBACK_HOST = re.compile(r"(127\.0\.0\.1|localhost)(:\d*)?", re.IGNORECASE)
@@ -90,6 +92,8 @@ def create_app(source: DashboardBackend, token: str) -> Starlette:
         Route("/state", pages.state),
         Route("/events", pages.events),
         Route("/logs/{member}", pages.logs),
+        Route("/runbook/", pages.runbook),
+        Route("/runbook/{page}", pages.runbook),
         Route("/predict", pages.predict, methods=["POST"]),
         Route("/act", pages.act, methods=["POST"]),
         Route("/answer", pages.submit_answer, methods=["POST"]),
@@ -160,6 +164,12 @@ class _Handlers:
         except (NoSuchDeployment, NoSuchMember) as missing:
             raise HTTPException(404, str(missing)) from missing
         return JSONResponse({"lines": [[classify_log_line(line) or "", line] for line in lines]}, headers=HEADERS)
+
+    async def runbook(self, request: Request) -> Response:
+        try:
+            return HTMLResponse(render_runbook_page(request.path_params.get("page", "")), headers=HEADERS)
+        except Misuse as missing:
+            raise HTTPException(404, missing.problem) from missing
 
     async def view(self, request: Request) -> Response:
         wanted = await _parse_body(request)

@@ -191,6 +191,7 @@ def _build_headline(known: DashboardData, picture: ClusterStatus, main: ClusterF
         "title": texts[0],
         "since": round(first, 3),
         "cost": _describe_impact(known, cost),
+        "cause": cause.name if cause is not None else "",
         "data": cause.data if cause is not None else "",
         "fix": cause.fix if cause is not None else "",
         "details": evidence_details(main),

@@ -13,7 +13,7 @@ from drillyard.drills.reports import comparison, plots, transcript, trial_sectio
 from drillyard.drills.reports.drill_labels import label_drills
 from drillyard.drills.reports.runbook_link import runbook_command
 from drillyard.drills.reports.trial_view import TrialReportView
-from drillyard.html import chart
+from drillyard.html import chart, markdown
 from drillyard.html.markup import app_bar, page
 from drillyard.model.tape import TapeEvent, find_trial_event
 from drillyard.model.transcript import OperatorOutput
@@ -31,7 +31,7 @@ def render_report(
     labels = label_drills([find_trial_event(tape) for tape in tapes])
     parts = zip(tapes, outputs or [OperatorOutput()] * len(tapes), labels, strict=True)
     trials = [TrialReportView(tape, grade(tape), output, label) for tape, output, label in parts]
-    style = chart.STYLE + plots.STYLE + trial_sections.STYLE + transcript.STYLE
+    style = chart.STYLE + plots.STYLE + trial_sections.STYLE + transcript.STYLE + markdown.STYLE
     if len(trials) == 1:
         [one] = trials
         if one.grade.result is not GradeResult.VOID and runbook_command(one.history):

@@ -20,6 +20,7 @@ from drillyard.drills.reports.transcript import render_crash, render_transcript
 from drillyard.drills.reports.trial_view import TrialReportView, status_label
 from drillyard.drills.rulesets.contract.reports import reporter_of
 from drillyard.evidence.report.components import render_detail, render_inline_code
+from drillyard.html.markdown import render_markdown
 from drillyard.html.markup import Html, code, el, link, table
 from drillyard.model.plurals import format_count
 from drillyard.model.tape import (
@@ -72,7 +73,7 @@ def render_sections(trial: TrialReportView, title: str, heading: str) -> Iterato
         ("Alerts", _render_alerts(trial)),
         ("Transcript", render_transcript(trial)),
         ("Trial details", _render_details(trial)),
-        ("Runbook", el("pre", trial.runbook_page, id=RUNBOOK_ID, class_="block") if trial.runbook_page else Html()),
+        ("Runbook", _render_runbook_page(trial)),
     ):
         if inner:
             yield el("section", el(heading, name), inner)
@@ -106,6 +107,13 @@ def _render_outcome(trial: TrialReportView) -> Iterator[Html]:
         yield el("p", "The ", page, " shows how to handle this. To read it in a terminal, run ", code(command), ".")
     elif command:
         yield el("p", "To read the runbook page, run ", code(command), ".")
+
+
+def _render_runbook_page(trial: TrialReportView) -> Html:
+    """The report is a single file, so the page's links become text."""
+    if not trial.runbook_page:
+        return Html()
+    return el("div", render_markdown(trial.runbook_page, lambda target: "", top_level=3), id=RUNBOOK_ID)
 
 
 def _render_arithmetic(trial: TrialReportView) -> Html:

@@ -10,6 +10,7 @@ from datetime import UTC, datetime
 from drillyard.evidence.contents import BundleContents, BundleSubject
 from drillyard.evidence.report.log_highlights import HighlightedLog
 from drillyard.health.causes.cause import Cause
+from drillyard.health.causes.runbook_pages import RUNBOOK_PAGES
 from drillyard.health.finding_report import finding_details
 from drillyard.health.findings.finding import ClusterFinding, Severity
 from drillyard.health.report import (
@@ -70,7 +71,8 @@ def render_finding(finding: ClusterFinding) -> Html:
     tone = "bad" if finding.severity is Severity.CRITICAL else "warn"
     severity = el("span", finding.severity.value, class_=f"mark {tone}")
     title = el("p", severity, " ", el("b", finding.cause), ": ", *render_inline_code(finding.measured))
-    details = el("dl", *render_details(finding_details(finding)), class_="steps")
+    pages = ", ".join(f"`drillyard drill runbook {name}`" for name in RUNBOOK_PAGES.get(finding.cause, ()))
+    details = el("dl", *render_details([*finding_details(finding), ("runbook", pages)]), class_="steps")
     return el("article", title, details, class_=f"finding {finding.severity}")
 
 

@@ -24,7 +24,8 @@ function clusterPage() {
   const [asked, member] = location.hash.slice(1).split('/')
   const current = member ? '' : VIEWS.has(asked) ? asked : 'overview'
   return el('div', { class: `layout ${state.trial ? 'drill' : ''}` },
-    el('nav', { 'aria-label': 'Views' }, [...VIEWS.keys()].map(name => el('a', { href: `#${name}`, 'aria-current': name === current && 'page' }, formatLabel(name)))),
+    el('nav', { 'aria-label': 'Views' }, [...VIEWS.keys()].map(name => el('a', { href: `#${name}`, 'aria-current': name === current && 'page' }, formatLabel(name))),
+      el('a', { href: 'runbook/', target: '_blank', 'aria-label': 'Runbook, in a new tab' }, 'Runbook ↗')),
     el('main', { 'data-key': location.hash },
       ui.notice && el('p', { class: 'callout titled toast', role: 'status' }, el('span', null, ui.notice), button('Dismiss', () => { ui.notice = '' })),
       member ? memberView(memberNames().find(name => encodeURIComponent(name) === member) ?? member) : VIEWS.get(current)()),

@@ -8,7 +8,7 @@ const CHECK_MARKS = { holds: ['passed', 'good'], violated: ['failed', 'bad'], un
 const overviewView = () => [
   viewTitle('Overview', hasWorkload() ? timeRange() : metricTools()), headline(state.head), clientCharts(),
   panel('Members', actionButton('rolling-restart', {}, { label: 'Restart all in turn' }), memberList(), isLive() && clockWarning(), state.tolerates.map(line => soft(withCode(line.replace(/^tolerates/, 'The cluster tolerates'))))),
-  findingsPanel(),
+  !state.trial && findingsPanel(),
   panel('Health checks', null, table('health checks', state.gates, [
     ['Check', 'gate'], ['Result', 'status', status => mark(...CHECK_MARKS[status])],
     ['Details', check => check.found || check.lacks.join('; '), withCode]]), soft('Some faults affect clients without failing any check.')),
@@ -17,7 +17,8 @@ const overviewView = () => [
 function headline(head) {
   const last = head.last
   return el('section', { class: `head ${head.tone}`, 'aria-label': 'Health' }, el('h2', { 'aria-live': 'polite' }, withCode(head.title)),
-    facts([['impact', head.cost], ['data', head.data], ['fix', head.fix], ['also', head.others?.slice(0, 3).join('; ')],
+    facts([['impact', head.cost], ['data', head.data], ['fix', head.fix], ['runbook', !state.trial && head.cause && runbookLink(head.cause)],
+      ['also', head.others?.slice(0, 3).join('; ')],
       ['background', !state.trial && head.meaning?.join(' ')],
       ['last incident', last && lastIncident(last)]]),
     head.offers?.length > 0 && toolbar(head.offers.slice(0, 6).map(({ action, member }) =>
@@ -75,10 +76,12 @@ function memberList() {
       el('b', null, member.name), ' ', mark(member.state, memberTone(member)), el('small', null, memberSummary(member) || member.addresses.client))))
 }
 
+const runbookLink = cause => el('a', { href: CATALOGUE.runbook_links[cause] ?? 'runbook/', target: '_blank' }, `How to handle ${cause}`)
+
 function findingsPanel() {
-  const none = state.trial ? 'Automatic diagnosis is off during a drill.' : state.is_surveyed ? 'None.' : 'Being collected…'
+  const none = state.is_surveyed ? 'None.' : 'Being collected…'
   return panel('Findings', null, !state.findings.length && soft(none), state.findings.map(finding =>
     el('article', { class: `finding ${finding.severity}` },
       el('p', null, mark(finding.severity, finding.severity === 'critical' ? 'bad' : 'warn'), ' ', el('b', null, finding.cause), ': ', withCode(finding.measured)),
-      facts(finding.details))))
+      facts([...finding.details, ['runbook', runbookLink(finding.cause)]]))))
 }
