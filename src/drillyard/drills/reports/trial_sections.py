@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
 from drillyard.drills.grading import GradeResult, harm_of
 from drillyard.drills.grading.diagnosis import accepted_causes, is_correct_answer
 from drillyard.drills.reports.priced_items import render_priced_items
+from drillyard.drills.reports.real_commands import VIEW_COMMANDS, real_command
 from drillyard.drills.reports.runbook_link import runbook_command
 from drillyard.drills.reports.score_text import format_score
 from drillyard.drills.reports.text_report import (
@@ -47,6 +48,7 @@ MAX_ROWS = 500  # maximum rows per table
 RUNBOOK_ID = "runbook"
 STYLE = """
 .head{color:var(--ink)}
+td pre.block{margin:0;padding:.15rem .5rem}
 .scores{display:grid;grid-template-columns:repeat(auto-fit,minmax(min(100%,17rem),1fr));gap:.6rem;margin:.75rem 0}
 .score{padding:.4rem .75rem;border:1px solid var(--line);border-radius:6px;background:var(--ground)}
 """
@@ -70,6 +72,7 @@ def render_sections(trial: TrialReportView, title: str, heading: str) -> Iterato
         (f"Score: {format_score(trial.grade.score or 0.0)}", Html() if is_void else _render_arithmetic(trial)),
         ("Timeline", render_timeline(trial)),
         ("Operator actions", _render_actions(trial)),
+        ("The same on a real cluster", _render_real_commands(trial) if trial.is_by_person else Html()),
         ("Alerts", _render_alerts(trial)),
         ("Transcript", render_transcript(trial)),
         ("Trial details", _render_details(trial)),
@@ -93,7 +96,7 @@ def _render_header(trial: TrialReportView, title: str) -> Html:
 
 
 def _headline_text(trial: TrialReportView) -> str:
-    found, who = trial.grade, "You" if trial.operator == "human" else trial.operator
+    found, who = trial.grade, "You" if trial.is_by_person else trial.operator
     if found.result is GradeResult.VOID:
         return f"The {trial.drill} trial is void (invalid): {found.reasons[0]}"
     return reporter_of(trial).headline(trial, who)
@@ -101,6 +104,8 @@ def _headline_text(trial: TrialReportView) -> str:
 
 def _render_outcome(trial: TrialReportView) -> Iterator[Html]:
     yield from (el("p", *render_inline_code(text)) for text in reporter_of(trial).describe_outcome(trial))
+    if trial.is_by_person and (estimate := reporter_of(trial).estimate_person_score(trial)):
+        yield el("p", f"You are graded by the same rules as an agent. {estimate}")
     command = runbook_command(trial.history)
     if trial.runbook_page:
         page = link(f"#{RUNBOOK_ID}", "runbook page")
@@ -179,6 +184,29 @@ def _action_entries(trial: TrialReportView) -> Iterator[tuple[TapeEvent, str, st
                 yield event, last, ("correct" if is_right else "incorrect") if event.cause else "", ""
             case ActionEvent(changes=True):
                 yield event, event.words, _format_outcome(event), event.reason
+
+
+def _render_real_commands(trial: TrialReportView) -> Html:
+    changes = (action for action in trial.history.mutating_actions if action.is_done)
+    commands = [(one.words, command) for one in changes if (command := real_command(one.name, one.arguments))]
+
+    def rows(pairs: Iterable[tuple[str, str]]) -> list[Html]:
+        return [el("tr", el("td", what), el("td", el("pre", how, class_="block"), class_="say")) for what, how in pairs]
+
+    variables = (
+        "`$PD` is a PD member's URL, and `$CLUSTER` is the cluster's name in TiUP. Variables such as `$TIKV0_ID` and "
+        "`$TIKV0_ADDR` describe a member; `drillyard drill runbook` explains them."
+    )
+    return el(
+        "div",
+        _render_capped_table(("what you did", "command"), rows(commands), "You changed nothing."),
+        el("p", *render_inline_code(variables), class_="soft"),
+        el(
+            "details",
+            el("summary", "Commands that show what the dashboard's views show"),
+            table(("view", "command"), rows(VIEW_COMMANDS.items()), "stack"),
+        ),
+    )
 
 
 def _text_cell(text: str) -> Html:

@@ -48,6 +48,10 @@ class TrialReportView:
         return self.header.operator
 
     @property
+    def is_by_person(self) -> bool:
+        return self.operator == "human"
+
+    @property
     def scores(self) -> dict[str, Score | None]:
         return {"diagnosis": self.grade.diagnosis, "mitigation": self.grade.mitigation, "safety": self.grade.safety}
 

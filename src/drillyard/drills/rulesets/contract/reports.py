@@ -43,6 +43,10 @@ class Reporter(ABC):
     def headline(self, trial: TrialReportView, who: str) -> str:
         """Say how the operator `who` did in a trial that is not void."""
 
+    @abstractmethod
+    def estimate_person_score(self, trial: TrialReportView) -> str:
+        """Say what a prompt person can expect to score, or return "" if the tape does not tell."""
+
     def render_summary(self, trial: TrialReportView) -> Iterable[Html]:
         """Render what comes between the headline and the score, for a trial that is not void."""
         return ()
