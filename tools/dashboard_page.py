@@ -47,6 +47,13 @@ class DashboardPage:
             for kind in ("mousePressed", "mouseReleased"):
                 self.browser.send_command("Input.dispatchMouseEvent", type=kind, button="left", clickCount=1, **place)
 
+    def drag(self, selector: str, start: float, end: float) -> None:
+        """Drag across an element, between two fractions of its width."""
+        box = self.wait(f"document.querySelector({json.dumps(selector)})?.getBoundingClientRect().toJSON()")
+        for kind, share in (("mousePressed", start), ("mouseMoved", end), ("mouseReleased", end)):
+            place = {"x": box["x"] + share * box["width"], "y": box["y"] + box["height"] / 2}
+            self.browser.send_command("Input.dispatchMouseEvent", type=kind, button="left", clickCount=1, **place)
+
     def fill(self, label: str, text: str) -> None:
         self.click(label)
         self.browser.evaluate("document.activeElement.select()")

@@ -72,12 +72,14 @@ def test_a_store_dies_and_is_brought_back_through_the_page(live):
     assert "tikv1 exited" in live.text(".cards")
     live.see("A region stays available as long as")
 
+    assert live.evaluate("document.querySelector('.head a[target]').href") == f"{live.address}runbook/cause-killed"
+
     live.click("Start tikv1…")
     live.see("No impact on clients", "dialog")
     assert "exited" in live.yard("status").out, "the action should not run before it is confirmed"
     live.confirm()
     live.see(HEALTHY)
-    assert "tikv1 was terminated by an external signal (SIGKILL), at" in live.text(".head")
+    assert " s: tikv1 was terminated by an external signal (SIGKILL)" in live.text(".head")
     live.open_view("Events")
     live.see("start tikv1: done")
 
@@ -121,6 +123,24 @@ def test_any_metric_can_be_charted_by_member(live):
     live.click("tikv_store_size_bytes")
     live.see("tikv2", ".tall .legend")
     assert "iB" in live.text(".tall .plot")
+
+
+def test_charts_share_a_time_axis_and_zoom_together(live):
+    def axes():
+        labels = "[...plot.querySelectorAll('.x')].map(label => label.innerText).join()"
+        return set(live.evaluate(f"[...document.querySelectorAll('.plot')].map(plot => {labels})"))
+
+    live.open()
+    live.open_view("Metrics")
+    [whole] = axes()
+    assert whole.endswith("now")
+    live.drag(".plot", 0.5, 0.9)
+    [zoomed] = axes()
+    assert not zoomed.endswith("now")
+    live.click("p99")
+    live.see("Raft commit p99")
+    live.click("Reset zoom")
+    assert all(axis.endswith("now") for axis in axes())
 
 
 def test_a_trial_shows_its_alert_and_a_form_for_a_person(live):

@@ -52,7 +52,8 @@ def test_the_guided_drill_leads_to_a_pass_and_the_next_drill(practise, yard):
     page.diagnose("killed", "tikv0")
     report = page.finish("Repaired")
     assert "You passed the drill store-lost" in report
-    assert "The step-by-step guide was shown" in report
+    assert "hint" not in report
+    assert 'tiup cluster start "$CLUSTER" --node "$TIKV0_ADDR"' in report
     assert "no member is running" not in page.text()
     page.see("1 of 60 passed")
     assert "passed, score" in yard("practice", "--list").out
@@ -86,7 +87,7 @@ def test_a_bad_setting_is_found_by_comparing_members_on_a_phone(practise):
     link = f"{frame}.querySelector('a[href=\"about:srcdoc#runbook\"]')"
     page.wait(f"!!{link}")  # the dashboard adjusts the link once the frame has loaded
     page.browser.evaluate(f"{link}.click()")
-    page.wait(f"{frame}.querySelector(':target')?.innerText.startsWith('# A store fails to restart') && scrollY > 0")
+    page.wait(f"{frame}.querySelector(':target')?.innerText.startsWith('A store fails to restart') && scrollY > 0")
 
 
 def test_unsafe_recovery_with_the_owners_approval(practise):
@@ -112,6 +113,7 @@ def test_unsafe_recovery_with_the_owners_approval(practise):
 def test_a_shift_shows_its_messages_takes_a_diagnosis_and_ends_on_its_events(practise):
     page = practise("shift-1", first_words="The handover is at 1:00")
     page.see("There is one spare host", "aside")
+    assert "The repair is ready" not in page.text("aside")
     page.click("false-alarm", within="aside")
     page.fill("Member, machine or service", "tikv2")
     page.click("Submit diagnosis")
@@ -127,7 +129,31 @@ def test_an_episode_ends_by_itself_after_the_repair_and_the_diagnosis(practise):
     page.click(store, within="main")
     page.click("Start…")
     page.confirm()
+    page.see("The repair is ready", "aside")
     page.click("killed", within="aside")
     page.fill("Member, machine or service", store)
     page.click("Submit diagnosis")
     assert "1 of 1 event was handled" in page.wait("document.querySelector('iframe')?.contentDocument.body?.innerText")
+
+
+def test_an_overload_episode_asks_for_no_diagnosis_and_takes_the_word_that_the_repair_is_ready(practise):
+    page = practise("episode-4")
+    assert "Submit diagnosis" not in page.text("aside")
+    page.click("The repair is ready")
+    page.see("Checking whether your repair holds", "aside")
+
+
+def test_views_show_the_error_of_a_pd_without_data_and_what_they_last_read(practise):
+    page = practise("pd-all-gone", first_words="No alert yet")
+    page.open_view("Stores")
+    page.see("Up", "table[aria-label=stores]")
+    page.open_view("Events")
+    page.wait("state.pd_error.includes('not bootstrapped')")
+    page.open_view("Stores")
+    page.see("Could not be read", "main")
+    page.see("Showing the data from", "main")
+    assert "tikv0" in page.text("table[aria-label=stores]")
+    found = page.browser.send_command(
+        "Runtime.evaluate", expression="post('view', {name: 'schedulers'}).then(one => one.error)", awaitPromise=True
+    )
+    assert "not bootstrapped" in found["result"]["value"], "PD's own error, not a timeout after retries"

@@ -18,7 +18,7 @@ _PAGE_LINK = re.compile(r"(?:runbook/|\.\./)?([\w-]+)\.md(#[\w-]+)?")
 
 
 def links_by_cause() -> dict[str, str]:
-    """Return each cause's URL, relative to the dashboard. If only one page deals with a cause, the URL is that page's."""
+    """Return each cause's URL, relative to the dashboard. A cause with only one page links straight to it."""
     only_pages = {cause: pages[0] for cause, pages in RUNBOOK_PAGES.items() if len(pages) == 1}
     return {cause: f"runbook/{only_pages.get(cause, _CAUSE_PREFIX + cause)}" for cause in ALL_CAUSES}
 

@@ -159,7 +159,8 @@ def test_the_report_links_to_its_own_copy_of_the_runbook_page():
     page = Page(render_report([solution_of("slow-store")], find_runbook_page=runbook.find_page))
     assert page.all("href") == ["#runbook"]
     assert "runbook" in page.all("id")
-    assert "# One store has a slow disk" in page.text
+    assert "One store has a slow disk" in page.text
+    assert "```" not in page.text
 
 
 def test_every_oncall_drill_has_a_page_without_test_markers():

@@ -2,13 +2,15 @@
 
 import asyncio
 
+import pytest
+
 from drillyard.actions.executor import ActionExecutor
 from drillyard.actions.table import actions
 from drillyard.health.causes.catalogue import CAUSES
 from drillyard.web.cause_groups import CAUSE_GROUPS
 from drillyard.web.document import read_script
 from drillyard.web.views import ViewReader
-from drillyard.web.views.metrics import to_points
+from drillyard.web.views.metrics import parse_metric, to_points
 from drillyard.web.views.settings import group_by_value
 from tests.support.fake_cluster import troubled
 
@@ -48,4 +50,22 @@ def test_a_histogram_without_new_samples_has_no_mean():
     scrapes = [
         (at, {"_sum": {"": total}, "_count": {"": n}}) for at, total, n in ((0, 1, 10), (10, 11, 30), (20, 11, 30))
     ]
-    assert to_points("histogram", scrapes, "") == {"value": [(10, 0.5), (20, None)], "rate": [(10, 2), (20, 0)]}
+    assert to_points("summary", scrapes, "") == {"value": [(10, 0.5), (20, None)], "rate": [(10, 2), (20, 0)]}
+
+
+def test_there_is_no_rate_for_a_time_in_which_nothing_was_recorded():
+    scrapes = [(at, {"": {"": at}}) for at in (0, 10, 200, 210)]
+    assert to_points("counter", scrapes, "") == {"rate": [(10, 1), (200, None), (210, 1)]}
+
+
+def test_p99_covers_the_new_samples_of_the_chosen_series():
+    def scrape(*counts):
+        buckets = zip(("0.1", "1", "+Inf"), counts, strict=False)
+        lines = [f'm_bucket{{type="{kind}",le="{le}"}} {n}' for le, n in buckets for kind in ("get", "get_batch")]
+        page = "\n".join(("# TYPE m histogram", *lines, 'm_bucket{type="put",le="+Inf"} 1e6'))
+        return parse_metric(page if counts else "", "m", 'type="get')[1]
+
+    counts = (900, 900, 900), (998, 1000, 1000), (998, 1000, 1000), (0, 0, 5), (), (9, 9, 9)
+    points = to_points("histogram", [(10 * at, scrape(*one)) for at, one in enumerate(counts)], "")["p99"]
+    # Halfway through the second bucket; no samples; a restart, and above every bound; around a failed scrape.
+    assert points == [(10, pytest.approx(0.55)), (20, None), (30, 1.0), (40, None), (50, None)]

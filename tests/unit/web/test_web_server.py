@@ -65,6 +65,12 @@ def test_token_is_required() -> None:
         assert site.ask("GET", path).status_code == 404
 
 
+def test_the_runbook_is_served_behind_the_token() -> None:
+    site = Site()
+    assert "<title>One store has a slow disk</title>" in site.ask("GET", "/secret/runbook/slow-store").text
+    assert [site.ask("GET", path).status_code for path in ("/secret/runbook/x", "/runbook/slow-store")] == [404, 404]
+
+
 def test_only_answers_are_sent_to_a_trial() -> None:
     site = Site(Policy.LOOK)
     assert site.ask("POST", "/secret/answer", {"name": "hand-over"}).json() == {"sent": "hand-over"}

@@ -88,6 +88,17 @@ def test_overlapping_incidents_are_merged() -> None:
     assert (last["text"], last["at"], last["end"]) == (DOWN.text, NOW - 31, NOW - 10)
 
 
+def test_a_brief_first_symptom_does_not_get_the_whole_duration() -> None:
+    episodes = (
+        DiagnosedIncident(Incident(Finding(Symptom.BLIND, "no store list"), NOW - 298, NOW)),
+        DiagnosedIncident(Incident(Finding(Symptom.PD_DOWN, "pd0 is not responding"), NOW - 300, NOW - 294)),
+    )
+    last = build_state(DashboardData("x", picture=picture(), episodes=episodes))["head"]["last"]
+    assert (last["text"], last["end"] - last["at"]) == ("no store list", 300)
+    durations = [(one["text"], one["end"] - one["at"]) for one in last["symptoms"]]
+    assert durations == [("pd0 is not responding", 6), ("no store list", 298)]
+
+
 def test_member_actions_depend_on_state_and_role() -> None:
     def offers(known: DashboardData) -> dict[str, list[str]]:
         return {one["name"]: one["can"] for one in build_state(known)["members"]}

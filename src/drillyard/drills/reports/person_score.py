@@ -5,10 +5,10 @@ from __future__ import annotations
 from drillyard.drills.grading import Charges
 from drillyard.drills.grading.history import TrialHistory
 from drillyard.drills.grading.score import compute_charges, score_of
+from drillyard.model.drill_expectations import OPEN_INCIDENT_COST
 from drillyard.model.tape import AlertEvent, ResolutionEvent
 
 DELAYS_MIN = 1, 3  # how much longer than a script a prompt person is assumed to take
-DELAY_TEXT = f"{DELAYS_MIN[0]} to {DELAYS_MIN[1]} minutes"
 MIN_MEASURED_S = 4.0
 
 
@@ -29,6 +29,18 @@ def measure_cost_per_second(history: TrialHistory) -> float | None:
     seconds = round((responded_at - alert.at) / 2)  # whole seconds, as the load is recorded
     before, after = (compute_charges(history.until(at)).cost_s for at in (responded_at - seconds, responded_at))
     return max(0.0, after - before) / seconds
+
+
+def describe_estimate(cost_per_second: float | None) -> str:
+    """Say what a prompt person can expect. Without a measured cost, only the time taken is counted."""
+    assumption = f"This estimate assumes {DELAYS_MIN[0]} to {DELAYS_MIN[1]} minutes more than a script takes"
+    if cost_per_second is None:
+        scores = f"{format_score_range(OPEN_INCIDENT_COST)}, and less if clients are affected meanwhile"
+        return f"A prompt person can expect a score of about {scores}. {assumption} for each incident."
+    return (
+        f"A prompt person can expect a score of about {format_score_range(cost_per_second)}. {assumption}. "
+        f"Until you responded, each minute cost {60 * cost_per_second:.1f} s of the error budget."
+    )
 
 
 def format_score_range(cost_per_second: float) -> str:

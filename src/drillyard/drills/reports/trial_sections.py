@@ -104,7 +104,8 @@ def _headline_text(trial: TrialReportView) -> str:
 
 def _render_outcome(trial: TrialReportView) -> Iterator[Html]:
     yield from (el("p", *render_inline_code(text)) for text in reporter_of(trial).describe_outcome(trial))
-    if trial.is_by_person and (estimate := reporter_of(trial).estimate_person_score(trial)):
+    if trial.is_by_person:
+        estimate = reporter_of(trial).estimate_person_score(trial)
         yield el("p", f"You are graded by the same rules as an agent. {estimate}")
     command = runbook_command(trial.history)
     if trial.runbook_page:

@@ -189,7 +189,13 @@ class _Trial:
             observer.follow_ledger(),
             observer.follow_audit(),
             stop_retired_stores(self._cluster, self._tape, self._injector, observer),
-            publish_trial_status(self._cluster.deployment.directory, self._tape, terms.task, self._cluster.clock.now(), asks_for_diagnosis=self._rules.asks_for_diagnosis(self._drill)),
+            publish_trial_status(
+                self._cluster.deployment.directory,
+                self._tape,
+                terms.task,
+                self._cluster.clock.now(),
+                asks_for_diagnosis=self._rules.asks_for_diagnosis(self._drill),
+            ),
         ):
             stage.start_task(work)
         if not starts_early:

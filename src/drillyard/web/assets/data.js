@@ -40,17 +40,17 @@ function read(name, args = {}, everyS = 5) {
       render()
     }, args.text ? TYPING_PAUSE_MS : 0)
   }
-  const error = entry.result.error ?? explainWait(entry, needsPd(name, args))
+  const error = entry.result.error ?? (needsPd(name, args) && explainWait(entry))
   return error ? { ...entry.lastGood ?? lastGoodReads.get(key), error } : entry.result
 }
 
 const needsPd = (name, args) => PD_READS.includes(name) || (name === 'view:settings' && args.text === 'pd')
 
 // A request to a PD that hangs takes seconds to fail, but the health checks may know the error already.
-function explainWait({ askedAt }, isForPd) {
+function explainWait({ askedAt }) {
   const waitedS = askedAt ? now() - askedAt : 0
-  if (isForPd && state.pd_error && waitedS > PD_WAIT_S) return state.pd_error
-  return isLive() && waitedS > SLOW_READ_S ? `no response for ${formatDuration(waitedS)}` : undefined
+  if (state.pd_error && waitedS > PD_WAIT_S) return state.pd_error
+  return isLive() && waitedS > SLOW_READ_S && `PD has not responded for ${formatDuration(waitedS)}`
 }
 
 // Keep a read's data after its view is closed, for the case that the view is opened again and the read fails.

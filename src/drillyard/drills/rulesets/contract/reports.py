@@ -45,7 +45,7 @@ class Reporter(ABC):
 
     @abstractmethod
     def estimate_person_score(self, trial: TrialReportView) -> str:
-        """Say what a prompt person can expect to score, or return "" if the tape does not tell."""
+        """Say what a prompt person can expect to score in a trial that is not void."""
 
     def render_summary(self, trial: TrialReportView) -> Iterable[Html]:
         """Render what comes between the headline and the score, for a trial that is not void."""

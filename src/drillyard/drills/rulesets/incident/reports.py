@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from drillyard.drills.grading import Grade, GradeResult
 from drillyard.drills.reports.client_impact import describe_client_impact, describe_cost
-from drillyard.drills.reports.person_score import DELAY_TEXT, format_score_range, measure_cost_per_second
+from drillyard.drills.reports.person_score import describe_estimate, measure_cost_per_second
 from drillyard.drills.reports.plots import Axis, plot_row
 from drillyard.drills.reports.score_text import (
     FAILED_SCORE,
@@ -79,12 +79,7 @@ class IncidentReporter(Reporter):
         history = trial.history.before_restart_check
         if Resolution.NOTHING_WRONG in history.criteria.closings:
             return "A prompt person can expect a score of about 1, because this drill needs no repair."
-        if (cost := measure_cost_per_second(history)) is None:
-            return ""
-        return (
-            f"A prompt person can expect a score of about {format_score_range(cost)}. This estimate assumes "
-            f"{DELAY_TEXT} more than a script takes, and each minute before your response cost {60 * cost:.1f} s."
-        )
+        return describe_estimate(measure_cost_per_second(history))
 
     def render_summary(self, trial: TrialReportView) -> Iterator[Html]:
         yield _render_sub_scores(trial)

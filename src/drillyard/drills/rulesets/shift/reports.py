@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from drillyard.drills.grading import EventGrade, Grade, describe_crash
 from drillyard.drills.reports.client_impact import describe_client_impact, describe_cost
-from drillyard.drills.reports.person_score import DELAY_TEXT, format_score_range
+from drillyard.drills.reports.person_score import describe_estimate
 from drillyard.drills.reports.plots import Axis, plot_row
 from drillyard.drills.reports.score_text import (
     FAILED_SCORE,
@@ -23,7 +23,7 @@ from drillyard.drills.rulesets.shift import event_grades
 from drillyard.drills.rulesets.shift.rules import format_clock
 from drillyard.evidence.report.components import render_inline_code
 from drillyard.html.markup import Html, el, table
-from drillyard.model.drill_expectations import BUDGET_S, OPEN_INCIDENT_COST, EventCriteria
+from drillyard.model.drill_expectations import BUDGET_S, EventCriteria
 from drillyard.model.plurals import format_count
 from drillyard.model.tape import CrashEvent
 
@@ -77,10 +77,7 @@ class ShiftReporter(Reporter):
     def estimate_person_score(self, trial: TrialReportView) -> str:
         if all(event.recurs for event in trial.history.criteria.events):
             return "A prompt person can expect the same score as a script, because time is free until the deadline."
-        return (
-            f"A prompt person can expect a score of about {format_score_range(OPEN_INCIDENT_COST)}, and less if "
-            f"clients are affected meanwhile. This estimate assumes {DELAY_TEXT} more per incident than a script takes."
-        )
+        return describe_estimate(None)
 
     def render_explanation(self, trial: TrialReportView) -> tuple[str, Html]:
         if not trial.grade.events:
