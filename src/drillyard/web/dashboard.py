@@ -79,6 +79,7 @@ async def serve_during(
             task.result()
     finally:
         feed.close()
+        backend.is_closing.set()
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)

@@ -79,6 +79,7 @@ class DashboardBackend:
     states: Callable[[], AsyncIterator[State]]
     controls: ClusterControls | None = None  # None between the drills of `practice`
     practice: Callable[[str, Mapping[str, Any]], None] | None = None
+    is_closing: asyncio.Event = field(default_factory=asyncio.Event)
 
 
 def new_token() -> str:
@@ -173,8 +174,17 @@ class _Handlers:
 
     async def view(self, request: Request) -> Response:
         wanted = await _parse_body(request)
-        body = json.dumps(await self._controls.view(wanted.name, wanted.arguments), default=str)
-        return Response(body, media_type="application/json", headers=HEADERS)
+        # A read from a broken PD can hang, which must not hold up the server's exit.
+        reading = asyncio.ensure_future(self._controls.view(wanted.name, wanted.arguments))
+        closing = asyncio.ensure_future(self._source.is_closing.wait())
+        try:
+            done, _ = await asyncio.wait((reading, closing), return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            reading.cancel()
+            closing.cancel()
+        if reading not in done:
+            raise HTTPException(503, "the dashboard is closing")
+        return Response(json.dumps(reading.result(), default=str), media_type="application/json", headers=HEADERS)
 
     async def practice(self, request: Request) -> Response:
         wanted = await _parse_body(request)

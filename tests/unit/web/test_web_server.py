@@ -33,6 +33,7 @@ class Site:
             self.states,
             ClusterControls(self.executor, self.logs, self.answer, None),
         )
+        self.source = source
         self.app = create_app(source, "secret")
 
     async def states(self) -> AsyncIterator[State]:
@@ -69,6 +70,16 @@ def test_the_runbook_is_served_behind_the_token() -> None:
     site = Site()
     assert "<title>One store has a slow disk</title>" in site.ask("GET", "/secret/runbook/slow-store").text
     assert [site.ask("GET", path).status_code for path in ("/secret/runbook/x", "/runbook/slow-store")] == [404, 404]
+
+
+def test_a_read_that_hangs_ends_when_the_dashboard_closes() -> None:
+    async def hang(name: str, arguments: Any) -> None:
+        site.source.is_closing.set()
+        await asyncio.Event().wait()
+
+    site = Site()
+    site.source.controls = ClusterControls(site.executor, site.logs, site.answer, hang)
+    assert site.ask("POST", "/secret/view", {"name": "locks"}).status_code == 503
 
 
 def test_only_answers_are_sent_to_a_trial() -> None:
