@@ -26,11 +26,11 @@ _TEMPLATES = {
     "pause": "sudo kill -STOP {pid_variable}  # on the member's host",
     "resume": "sudo kill -CONT {pid_variable}  # on the member's host",
     "rolling-restart": 'tiup cluster reload "$CLUSTER"',
-    "replace": f'tiup cluster scale-in "$CLUSTER" --node {{addr}} --force\n{_SCALE_OUT}',
+    "replace": f'{_SCALE_OUT}\ntiup cluster scale-in "$CLUSTER" --node {{addr}}  # --force only if it is gone for good',
     "scale": f'{_SCALE_OUT}\n# or, to remove a member: tiup cluster scale-in "$CLUSTER" --node ADDRESS',
     "add-stores": _SCALE_OUT,
     "forget": 'tiup cluster prune "$CLUSTER"',
-    "end-process": "sudo kill {pid}  # on the member's host",
+    "end-process": 'sudo kill "$PID"  # the process that holds the port, as `ss -ltnp` shows it on the host',
     "set-data-dir": "# On the member's host, set --data-dir to {path} in its start script.",
     "edit-config": 'tiup cluster edit-config "$CLUSTER"  # set {setting} to {value} for {member}\n'
     'tiup cluster reload "$CLUSTER" --node {addr} --skip-restart',
