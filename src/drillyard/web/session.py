@@ -200,9 +200,11 @@ class DashboardSession:
         self._data = replace(self._data, trial=trial, may_answer=may_answer, causes=causes)
 
     def _read_load_and_ledger(self, feed: LoadStatsReader) -> None:
-        since = max(self._cluster.clock.now() - HISTORY_S, first_healthy_at(self._cluster.deployment))
+        began_at = first_healthy_at(self._cluster.deployment)
+        since = max(self._cluster.clock.now() - HISTORY_S, began_at)
         home = self._cluster.home
-        self._data = replace(self._data, load=tuple(one for one in feed.per_second_stats() if one.at >= since))
+        load = tuple(one for one in feed.per_second_stats() if one.at >= since)
+        self._data = replace(self._data, load=load, began_at=began_at)
         if ledger.exists(home):
             with ledger.opened(home) as book:
                 faults = book.faults_since(self._name, since) if self._data.trial is None else ()

@@ -98,6 +98,7 @@ class DashboardData:
     surveyed_problem: Problem | None = None  # the failed health check when the findings were collected
     is_large: bool = False  # the cluster has more regions than the health checks list
     lost_hosts: tuple[str, ...] = ()  # in a trial, the members whose hosts do not respond
+    began_at: float = 0.0  # when the cluster first became healthy, or 0 if that is unknown
 
     @property
     def is_probing_writes(self) -> bool:
@@ -118,6 +119,7 @@ def build_state(known: DashboardData) -> State:
         "deployment": known.deployment,
         "program": known.program,
         "at": round(seen.at, 3),
+        "began_at": round(known.began_at, 3),
         "may_act": known.may_act,
         "is_attached": status.deployment.is_attached,
         "is_large": known.is_large,

@@ -32,7 +32,7 @@ function shiftDiagnosisForm(trial) {
     submit('answer', 'diagnose', { cause: answer.cause, members: [answer.other.trim()] })
   }
   return el('form', { onsubmit }, el('h3', null, 'Diagnose, or decline a request'),
-    el('fieldset', { class: 'subjects' }, el('legend', null, 'Cause'), Object.entries(state.causes).map(([name, title]) => el('label', { class: 'choice', title },
+    el('fieldset', { class: 'subjects long' }, el('legend', null, 'Cause'), Object.entries(state.causes).map(([name, title]) => el('label', { class: 'choice', title },
       el('input', { type: 'radio', name: 'cause', checked: answer.cause === name, onchange: () => { answer.cause = name } }), name))),
     el('label', { class: 'field' }, 'Member, machine or service', textInput(answer, 'other')),
     toolbar(el('button', { class: 'main', disabled: !answer.cause }, 'Submit diagnosis')),

@@ -1,5 +1,6 @@
 // The time range that all charts share: the last minutes, or a part of them that was selected by dragging on a chart.
 
+const MIN_LIVE_S = 30
 const MIN_ZOOM_S = 5
 const MIN_DRAG_PX = 5
 const timeAxis = {
@@ -9,7 +10,13 @@ const timeAxis = {
   pointedAt: null,
 }
 
-const visibleRange = () => timeAxis.drag?.range ?? timeAxis.zoom ?? { start: ui.renderedAt - timeAxis.spanS, end: ui.renderedAt, isLive: true }
+// The range starts no earlier than the cluster, so that the charts of a new one are not mostly empty.
+function liveRange() {
+  const end = ui.renderedAt
+  return { start: end - Math.min(timeAxis.spanS, Math.max(MIN_LIVE_S, end - state.began_at)), end, isLive: true }
+}
+
+const visibleRange = () => timeAxis.drag?.range ?? timeAxis.zoom ?? liveRange()
 const draggedRange = ({ from, to }) => ({ start: Math.min(from, to), end: Math.max(from, to) })
 
 // Return the event handlers of a plot that shows this range.

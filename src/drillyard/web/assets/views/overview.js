@@ -76,7 +76,7 @@ function memberList() {
       el('b', null, member.name), ' ', mark(member.state, memberTone(member)), el('small', null, memberSummary(member) || member.addresses.client))))
 }
 
-const runbookLink = cause => el('a', { href: CATALOGUE.runbook_links[cause] ?? 'runbook/', target: '_blank' }, `How to handle ${cause}`)
+const runbookLink = cause => el('a', { href: CATALOGUE.runbook_links[cause] ?? 'runbook/', target: '_blank' }, 'Procedures for ', el('code', null, cause))
 
 function findingsPanel() {
   const none = state.is_surveyed ? 'None.' : 'Being collected…'
