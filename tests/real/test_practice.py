@@ -71,7 +71,7 @@ def test_a_bad_setting_is_found_by_comparing_members_on_a_phone(practise):
     page.see("Read the end of its log")
     page.open_view("Logs")
     page.fill("Search the logs", "invalid")
-    page.see("'256 megs' is invalid")
+    page.see("invalid value: '256 megs'")
     page.click("Settings", "TiKV config files")
     page.see("256 megs on tikv0")
     page.click("Edit…")
