@@ -63,8 +63,15 @@ FALSE_ALARMS: Weights = {false_alarms.false_alarm: 1.5}
 BY_ALERT: Mapping[str, Weights] = {
     MEMBER_DOWN: {**STORE_CRASHES, **FOLLOWER_CRASHES, **LOSSES, **FALSE_ALARMS},
     STORE_DISCONNECTED: {pd_faults.cut_from_pd: 0.8, wrong_settings.rare_heartbeats: 3.5, **FALSE_ALARMS},
-    LOW_SPACE: {space.old_logs: 0.6, wrong_settings.small_capacity: 2.5, **FALSE_ALARMS},
-    BAD_REQUESTS: {**DEGRADATIONS, **WRONG_LIMITS, **SLOW_PD_LEADERS, **STUCK_PD_LEADERS, pd_faults.pd_blip: 1.5},
+    LOW_SPACE: {space.old_logs: 0.6, **FALSE_ALARMS},
+    BAD_REQUESTS: {
+        wrong_settings.small_capacity: 2.5,  # the store rejects writes long before a fifth of its capacity is left
+        **DEGRADATIONS,
+        **WRONG_LIMITS,
+        **SLOW_PD_LEADERS,
+        **STUCK_PD_LEADERS,
+        pd_faults.pd_blip: 1.5,
+    },
     UNEVEN_LEADERS: {
         **EMPTIED_STORES,
         uneven_leaders.leaders_granted: 0.7,

@@ -8,6 +8,7 @@ from drillyard.drills.rulesets.shift.operators.desk import Desk
 
 FSYNC_TIME = "etcd_disk_wal_fsync_duration_seconds"
 SLOW_LINK_MS, SLOW_FSYNC_S = 100, 1.0
+SCRAPE_GAP_S = 10
 SETTLES_S = 45  # the clients' statistics show a change of leader for this long
 
 
@@ -17,7 +18,12 @@ async def handle_bad_timestamps(desk: Desk, leader: str, failures: int) -> bool:
     if links.get("clients", {}).get("median_ms", 0) > SLOW_LINK_MS:
         cause, is_stuck = "link-slow", False
     elif (fsync_s := await _last_fsync_s(desk, leader)) is None:  # a working leader saves a timestamp every few seconds
-        cause, is_stuck = "slow-disk" if await desk.pd("GET", "/leader") else "link-cut", True
+        current = await desk.pd("GET", "/leader")
+        if current and current.get("name") != leader:  # its metrics also have a gap if it was cut off for a moment
+            await desk.wait(SCRAPE_GAP_S)
+            if await _last_fsync_s(desk, leader) is not None:
+                return await _explain_past_failures(desk, leader, failures)
+        cause, is_stuck = "slow-disk" if current else "link-cut", True
     elif fsync_s > SLOW_FSYNC_S:
         cause, is_stuck = "slow-disk", False
     else:
