@@ -111,8 +111,8 @@ def test_unsafe_recovery_with_the_owners_approval(practise):
 
 
 def test_a_shift_shows_its_messages_takes_a_diagnosis_and_ends_on_its_events(practise):
-    page = practise("shift-1", first_words="The handover is at 1:00")
-    page.see("There is one spare host", "aside")
+    page = practise("shift-1", first_words="Message at 1:00")
+    page.see("there is one spare host", "aside")
     assert "The repair is ready" not in page.text("aside")
     page.click("false-alarm", within="aside")
     page.fill("Member, machine or service", "tikv2")
